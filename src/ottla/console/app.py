@@ -1,5 +1,6 @@
 """The console's ASGI application: its URLs, and the checks that precede every page."""
 
+import asyncio
 import secrets
 from collections.abc import Mapping
 from functools import partial
@@ -35,7 +36,6 @@ from ottla.console.static_files import static_routes
 from ottla.console.visit import Page, Visit, cookie_name, url
 from ottla.errors import SaslAuthenticationFailed
 from ottla.inputs.doubts import Doubts
-from ottla.system.timeouts import timeout_after
 
 TIMEOUT_SECONDS: Final = 30
 MAX_FORM_BYTES: Final = 16 * 1024 * 1024
@@ -126,7 +126,7 @@ class Console:
         if visit.needs_login and page is not login.log_in:
             return _to_login(visit)
         try:
-            async with timeout_after(TIMEOUT_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 if visit.is_post:
                     await _accept_form(visit)
                 if page is not login.log_out:

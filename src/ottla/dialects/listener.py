@@ -22,7 +22,6 @@ from ottla.dialects.stream import Stream
 from ottla.engine import Offload
 from ottla.system.addresses import IPV6_LOOPBACK
 from ottla.system.system import allow_rebinding
-from ottla.system.timeouts import timeout_after
 
 DEFAULT_BACKLOG: Final = 1024
 DUAL_STACK_HOSTS: Final = ("", "::")
@@ -260,7 +259,7 @@ class ProtocolListener:
             else:
                 stream.session.finish()
         try:
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 await self._all_closed.wait()
         except TimeoutError:
             await self.abort()

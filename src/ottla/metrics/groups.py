@@ -17,7 +17,6 @@ from ottla.health.lag import sum_lags
 from ottla.metrics.lag import LagReader
 from ottla.metrics.scrape import Family, Scrape
 from ottla.model import OFFSETS_TOPIC, TopicPartition
-from ottla.system.timeouts import timeout_after
 
 _GROUP: Final = ("consumergroup",)
 _TOPIC: Final = (*_GROUP, "topic")
@@ -52,7 +51,7 @@ LOADING_SECONDS: Final = 2.0
 
 async def collect_groups(scrape: Scrape, broker: Broker, reader: LagReader) -> None:
     with suppress(TimeoutError):
-        async with timeout_after(LOADING_SECONDS):
+        async with asyncio.timeout(LOADING_SECONDS):
             await run_steps(broker.time_slices, broker.coordinators.wait_for_groups())
     started = broker.coordinators.started()
     for name in COORDINATOR_TOPICS:  # before their state is read, so that 0 means that nothing is left out
@@ -133,7 +132,7 @@ async def _share_progress(broker: Broker) -> dict[str, Mapping[TopicPartition, S
     async def describe(group_id: str) -> None:
         with suppress(KafkaError, TimeoutError):
             steps = broker.groups.share(group_id).describe_offsets(group_id)
-            async with timeout_after(SHARE_STATE_SECONDS):
+            async with asyncio.timeout(SHARE_STATE_SECONDS):
                 progress = await run_steps(broker.time_slices, steps)
             if not any(one.error for one in progress.values()):
                 found[group_id] = progress

@@ -31,7 +31,6 @@ from ottla.mirror.resume import (
 from ottla.mirror.side import Side
 from ottla.mirror.survey import Conflict, Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
-from ottla.system.timeouts import timeout_after
 
 NO_MIRROR: Final = (
     "it has no mirror; copy it with `ottla mirror run`, or leave it out with the copier's --topic or --exclude-topic"
@@ -128,7 +127,7 @@ async def _find_stops_in_time(source: Side, target: Side, pairs: Sequence[Pair])
     """Compare the batches of as many partitions as `ATTENDED_SECONDS` allow, and return those that cannot continue."""
     stops: dict[TopicPartition, Stop] = {}
     with suppress(TimeoutError):
-        async with timeout_after(ATTENDED_SECONDS):
+        async with asyncio.timeout(ATTENDED_SECONDS):
             for chunk in chunks(pairs, PARTITIONS_PER_CHECK):
                 verdicts = await _judge(source, target, chunk, 1)
                 stops |= {key: one for key, one in verdicts.items() if isinstance(one, Stop)}

@@ -1,12 +1,13 @@
 """Decides whether a promotion's source is lost, and what a forced promotion may have lost."""
 
+import asyncio
+
 from ottla.errors import KafkaError
 from ottla.mirror.model import MirrorError, SourceUnreachable
 from ottla.mirror.promotion import Promoted
 from ottla.mirror.side import Side
 from ottla.mirror.status import longest_lag_seconds
 from ottla.mirror.survey import reach_source
-from ottla.system.timeouts import timeout_after
 
 
 async def why_lost(source: Side | None, *, is_forced: bool, wait_seconds: float) -> str | None:
@@ -17,7 +18,7 @@ async def why_lost(source: Side | None, *, is_forced: bool, wait_seconds: float)
     try:
         if source is None:
             raise MirrorError("the source's address is unknown")
-        async with timeout_after(wait_seconds if is_forced else None):
+        async with asyncio.timeout(wait_seconds if is_forced else None):
             await reach_source(source)
     except (KafkaError, MirrorError, TimeoutError) as error:
         if is_forced:

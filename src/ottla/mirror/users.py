@@ -1,12 +1,12 @@
 """Finds the users who could not log in after a promotion. No request reveals a SCRAM secret, so none is copied."""
 
+import asyncio
 from contextlib import suppress
 from typing import Final
 
 from ottla.acls import ANONYMOUS, Permission
 from ottla.errors import ClusterAuthorizationFailed, KafkaError
 from ottla.mirror.side import Side
-from ottla.system.timeouts import timeout_after
 
 TIMEOUT_SECONDS: Final = 10.0
 
@@ -19,7 +19,7 @@ async def missing_users_warning(source: Side | None, target: Side) -> str | None
     if source is not None and source.is_backup_of(target):  # its other users were deleted on purpose
         return None
     with suppress(KafkaError, TimeoutError):
-        async with timeout_after(TIMEOUT_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             expected = await (_users_in_acls(target) if source is None else _scram_users(source))
             names = ", ".join(sorted(expected - await _scram_users(target)))
         if names and source is None:

@@ -27,7 +27,6 @@ from ottla.registry.errors import ApiError, Code
 from ottla.registry.storage.store import RegistryStore
 from ottla.registry.storage.topic import TOPIC, SchemasTopic
 from ottla.schemas.model import InvalidSchema
-from ottla.system.timeouts import timeout_after
 from ottla.web.hosts import HostRules
 from ottla.web.http_server import serve_http
 from ottla.web.logins import LoginListener
@@ -140,7 +139,7 @@ class Registry:
         while True:
             problem = None
             try:
-                async with timeout_after(TIMEOUT_SECONDS):
+                async with asyncio.timeout(TIMEOUT_SECONDS):
                     await self._logins.close_unused()
                     if (await self.store.catch_up()).topic_id is not None:
                         await self.store.check_topic()  # retention may delete schemas long before the next change
@@ -159,7 +158,7 @@ class Registry:
 
     async def _respond(self, handlers: Mapping[str, Handler], request: Request) -> Response:
         try:
-            async with timeout_after(TIMEOUT_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 result = await self._handle(handlers, request)
         except ClientDisconnect:
             return Response(status_code=400)

@@ -25,7 +25,6 @@ from ottla.search.connect_types import readable_payload
 from ottla.search.errors import Unexaminable
 from ottla.search.parts import ENVELOPE, INTERNAL, MESSAGE_PACK, Part, schema_format
 from ottla.search.wrappers import message_pack_as_json, split_envelope
-from ottla.system.timeouts import timeout_after
 
 THREAD_BYTES: Final = 32 * 1024
 """Larger keys and values are decoded in a thread, so that other requests are served meanwhile."""
@@ -92,7 +91,7 @@ def may_name_schema(data: bytes | None, headers: Headers, *, is_key: bool) -> bo
 async def has_value_schema(registry: RegistryClient, topic: str, seconds: float) -> bool:
     """Return whether the topic's values have a subject. It only serves a warning, so any failure means no."""
     with suppress(RegistryError, TimeoutError):
-        async with timeout_after(seconds):
+        async with asyncio.timeout(seconds):
             return bool(await registry.versions(f"{topic}-value"))
     return False
 

@@ -1,5 +1,6 @@
 """Learn from a topic's latest records how its producers write."""
 
+import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -12,7 +13,6 @@ from ottla.records.hashing import partition_for_key
 from ottla.records.record import Record
 from ottla.search.decoding import MAX_DECODED_BYTES, may_name_schema
 from ottla.search.fetching import RESPONSE_BYTES, RecordRun, log_ranges, read_ranges
-from ottla.system.timeouts import timeout_after
 
 MAX_PARTITIONS: Final = 1000
 SAMPLED_PARTITIONS: Final = 4
@@ -54,7 +54,7 @@ async def sample_topic(admin: Admin, topic: TopicInfo) -> Sample:
     sample, size = Sample(), 0
     online = [TopicPartition(topic.name, one.partition) for one in topic.partitions[:MAX_PARTITIONS] if one.leader >= 0]
     with suppress(KafkaError, TimeoutError):
-        async with timeout_after(MAX_SECONDS):
+        async with asyncio.timeout(MAX_SECONDS):
             logs = await log_ranges(admin, online, IsolationLevel.READ_UNCOMMITTED)
             ends = [(partition, log[-SAMPLED_OFFSETS:]) for partition, log in logs.items() if log]
             async for run in read_ranges(admin.cluster, dict(ends[:SAMPLED_PARTITIONS])):

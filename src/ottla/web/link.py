@@ -9,8 +9,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from ottla.system.timeouts import timeout_after
-
 LENGTH_BYTES: Final = 4
 TIMEOUT_SECONDS: Final = 10.0
 _GREETING_ID: Final = -1
@@ -74,7 +72,7 @@ class BrokerLink:
         call_id = self.notify(name, *arguments)
         future = self._pending[call_id] = asyncio.get_running_loop().create_future()
         try:
-            async with timeout_after(timeout):
+            async with asyncio.timeout(timeout):
                 result = await future
         except TimeoutError:
             raise BrokerUnavailable(f"the broker did not respond within {timeout} s; a disk may hang") from None

@@ -1,5 +1,6 @@
 """`ottla groups`: list, describe and delete groups, and show members and lag. `group_offsets` changes offsets."""
 
+import asyncio
 import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -44,7 +45,6 @@ from ottla.errors import GroupIdNotFound, KafkaError, LeaderNotAvailable
 from ottla.health.lag import sum_lags
 from ottla.inputs.wording import some
 from ottla.model import TopicPartition
-from ottla.system.timeouts import timeout_after
 
 HINT_SECONDS: Final = 5.0
 REMARKS: Final = ("missed", "blocked")
@@ -227,7 +227,7 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
 async def _report_required(admin: Admin, absent: Sequence[str]) -> None:
     """Name the topics that keep records for groups that do not exist. This is only a hint, so failures are ignored."""
     with suppress(KafkaError, TimeoutError):
-        async with timeout_after(HINT_SECONDS):
+        async with asyncio.timeout(HINT_SECONDS):
             settings = await topic_settings(admin, [one.name for one in await admin.list_topics()], [REQUIRED_GROUPS])
         for name in absent:
             if topics := sorted(topic for topic, entries in settings.items() if name in required_in(entries)):

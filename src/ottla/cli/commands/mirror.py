@@ -1,5 +1,6 @@
 """`ottla mirror`: copy another cluster with identical offsets, show the copy's progress, and make it writable."""
 
+import asyncio
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager
@@ -47,7 +48,6 @@ from ottla.mirror.status import (
 from ottla.mirror.survey import Mirror, reach_source
 from ottla.mirror.users import missing_users_warning
 from ottla.model import TopicPartition
-from ottla.system.timeouts import timeout_after
 
 LOST_SOURCE_SECONDS: Final = 5.0
 """How long `status` and `promote --force` wait for a source that may be lost."""
@@ -232,7 +232,7 @@ async def _check_status(
                 return [], DONE
             if source is None:
                 raise MirrorError("the source's address is unknown; name it with --source")
-            async with timeout_after(LOST_SOURCE_SECONDS):
+            async with asyncio.timeout(LOST_SOURCE_SECONDS):
                 await reach_source(source)
             rows, problems = await check_status(source, target, selection, Messages(say, warn))
             await _warn_of_missing_users(source, target)

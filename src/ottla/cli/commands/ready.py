@@ -38,7 +38,6 @@ from ottla.protocol.messages.describe_configs import (
     DescribeConfigsResource,
     DescribeConfigsResponse,
 )
-from ottla.system.timeouts import timeout_after
 
 FENCED_BROKERS_VERSION: Final = 2
 PROBE_TOPIC: Final = "ottla-ready-probe"
@@ -108,7 +107,7 @@ async def why_not_ready(bootstrap: str, timeout_seconds: float, socket: str | No
     """Probe the cluster, or a health socket, once. Returns the first failure, or None if it is ready."""
     progress = _Progress()
     try:
-        async with timeout_after(timeout_seconds):
+        async with asyncio.timeout(timeout_seconds):
             error = await (
                 _reported_failure(socket) if socket else _first_failure(bootstrap, timeout_seconds, progress)
             )

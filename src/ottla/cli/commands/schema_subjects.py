@@ -1,5 +1,6 @@
 """Notices a topic's name in place of its subject, for which `schemas check` would call any schema compatible."""
 
+import asyncio
 import shlex
 from contextlib import suppress
 from typing import Final
@@ -13,7 +14,6 @@ from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt
 from ottla.protocol.primitives import EncodeError
-from ottla.system.timeouts import timeout_after
 
 LOOKUP_SECONDS: Final = 2.0
 _SUFFIXES: Final = ("-value", "-key")
@@ -48,7 +48,7 @@ async def _is_topic(name: str) -> bool:
     if bootstrap == DEFAULT_BOOTSTRAP and registry_url() != DEFAULT_REGISTRY:
         return False  # the user has named only a registry, which need not belong to the local cluster
     with suppress(KafkaError, EncodeError, TimeoutError):
-        async with timeout_after(LOOKUP_SECONDS), Admin(bootstrap, cluster=cluster_settings()) as admin:
+        async with asyncio.timeout(LOOKUP_SECONDS), Admin(bootstrap, cluster=cluster_settings()) as admin:
             await admin.describe_topic(name)
             return True
     return False

@@ -1,5 +1,6 @@
 """`ottla transactions`: list, describe and abort transactions."""
 
+import asyncio
 from contextlib import suppress
 from typing import Final
 
@@ -12,7 +13,6 @@ from ottla.client.admin.rules import abort_transaction
 from ottla.client.admin.transactions import HangingTransaction, TransactionDescription
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.system.timeouts import timeout_after
 
 STATES: Final = (
     "Empty",
@@ -66,7 +66,7 @@ def list_transactions(
 
 async def _warn_of_hanging(admin: Admin) -> None:
     with suppress(KafkaError, TimeoutError):  # listing needs neither access to the partitions nor their leaders
-        async with timeout_after(HANGING_CHECK_SECONDS):
+        async with asyncio.timeout(HANGING_CHECK_SECONDS):
             hanging = await _find_hanging(admin, ())
         for one in hanging:
             say(

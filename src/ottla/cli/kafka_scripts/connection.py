@@ -19,7 +19,6 @@ from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.config.properties import read_properties
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import Doubts
-from ottla.system.timeouts import timeout_at
 
 CONNECTION_OPTIONS: Final = ("bootstrap-server", "command-config")
 API_TIMEOUT_MS: Final = 60_000
@@ -46,7 +45,7 @@ async def connect(admin: Admin) -> None:
     failure: KafkaError | None = None
     while True:
         try:
-            async with timeout_at(None if failure is None else deadline):
+            async with asyncio.timeout_at(None if failure is None else deadline):
                 await asyncio.sleep(0 if failure is None else RETRY_SECONDS)
                 return await admin.start()
         except (ClusterUnreachable, ConnectionLost) as error:

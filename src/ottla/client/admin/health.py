@@ -13,7 +13,6 @@ from ottla.health.health import ProblemKind
 from ottla.health.report import REPORT_ENTRY, HealthReport, ReportedProblem, decode_report
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
-from ottla.system.timeouts import timeout_after
 
 CHANNEL: Final = "health"
 """A separate connection, because a broker without its database closes those on which it is asked for metadata."""
@@ -48,12 +47,12 @@ async def read_health(cluster: Cluster, seconds: float) -> ClusterHealth:
 
     async def find_brokers() -> None:
         with suppress(KafkaError, TimeoutError):
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 cluster.update(await cluster.ask_metadata([]))
 
     async def ask(node_id: int) -> None:
         try:
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 answers[node_id] = await _ask(cluster, node_id)
         except KafkaError as error:
             unanswered[node_id] = str(error)
@@ -63,7 +62,7 @@ async def read_health(cluster: Cluster, seconds: float) -> ClusterHealth:
     if not cluster.brokers:
         # A broker without its database can say so, but only until a request for metadata blocks the connection.
         with suppress(KafkaError, TimeoutError):
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 if (report := await _ask(cluster, None)) is not None:
                     answers[report.node_id] = report
     await asyncio.gather(find_brokers(), *map(ask, cluster.brokers))

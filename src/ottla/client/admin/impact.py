@@ -38,7 +38,6 @@ from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt
 from ottla.inputs.wording import count_text, some
 from ottla.model import TopicPartition
-from ottla.system.timeouts import timeout_at
 
 MAX_SECONDS: Final = 10.0
 
@@ -68,7 +67,7 @@ class _Inquiry:
     async def ask[T](self, question: Callable[[], Awaitable[T]]) -> T | None:
         """Return the answer, or None after an error or the deadline."""
         with suppress(KafkaError, TimeoutError):
-            async with timeout_at(self._deadline), self._slots:
+            async with asyncio.timeout_at(self._deadline), self._slots:
                 return await question()
         return None
 

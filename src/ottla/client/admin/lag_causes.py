@@ -4,6 +4,7 @@ Only an open transaction takes further requests. Whatever the user may not see, 
 left out, so the search for causes never fails.
 """
 
+import asyncio
 import shlex
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -22,7 +23,6 @@ from ottla.health.report import ReportedProblem
 from ottla.inputs.times import format_time
 from ottla.inputs.wording import some
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
-from ottla.system.timeouts import timeout_after
 
 MAX_SECONDS: Final = 3.0
 _REBALANCING: Final = ("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling")
@@ -81,7 +81,7 @@ async def _find_open_transactions(admin: Admin, behind: Sequence[PartitionLag], 
     starts: Mapping[TopicPartition, int] = {}
     owners: Mapping[TopicPartition, TransactionDescription] = {}
     with suppress(KafkaError, TimeoutError):
-        async with timeout_after(MAX_SECONDS):
+        async with asyncio.timeout(MAX_SECONDS):
             starts = await _find_starts(admin, behind)
             owners = await _find_owners(admin, starts) if starts else {}
 

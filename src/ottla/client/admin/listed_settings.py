@@ -18,7 +18,6 @@ from ottla.client.admin.controller import only
 from ottla.config.broker_settings import OTTLA_SETTINGS
 from ottla.config.effects import OTTLA_PREFIX
 from ottla.errors import KafkaError
-from ottla.system.timeouts import timeout_after
 
 LOOKUP_SECONDS: Final = 5.0
 
@@ -48,7 +47,7 @@ async def find_overrides(admin: Admin, names: Sequence[str]) -> list[Override]:
             overrides.extend(Override(node_id, one) for one in entries.values() if one.source is ConfigSource.BROKER)
 
     with suppress(KafkaError, TimeoutError):
-        async with timeout_after(LOOKUP_SECONDS):
+        async with asyncio.timeout(LOOKUP_SECONDS):
             brokers = (await admin.describe_cluster()).brokers
             await asyncio.gather(*(ask(broker.node_id) for broker in brokers))
     return sorted(overrides, key=lambda one: (one.entry.name, one.node_id))

@@ -4,6 +4,7 @@ The counts are of offsets, so they include transaction markers and compacted off
 without a group, or groups that the user may not describe.
 """
 
+import asyncio
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -18,7 +19,6 @@ from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import KafkaError
 from ottla.inputs.wording import count_text, some
 from ottla.model import TopicPartition
-from ottla.system.timeouts import timeout_after
 
 MAX_SECONDS: Final = 5.0
 
@@ -49,7 +49,7 @@ class Loss:
 async def loss_of_topic(admin: Admin, topic: TopicInfo) -> Loss:
     """Count the loss of all of a topic's records. A failure only leaves counts unknown."""
     with suppress(KafkaError, TimeoutError):
-        async with timeout_after(MAX_SECONDS):
+        async with asyncio.timeout(MAX_SECONDS):
             rows = await measure_without_commits(admin.cluster, partitions_of([topic]))
         return await count_loss(admin, {row.partition: row.stored for row in rows})
     return Loss([topic.name])
@@ -60,7 +60,7 @@ async def count_loss(admin: Admin, deletion: Deletion) -> Loss:
     topics = {partition.topic for partition in deletion}
     loss = Loss(topics, total(None if offsets is None else len(offsets) for offsets in deletion.values()))
     with suppress(KafkaError, TimeoutError):
-        async with timeout_after(MAX_SECONDS):
+        async with asyncio.timeout(MAX_SECONDS):
             await _count_groups(admin, deletion, loss)
             loss.has_all_groups = True
     return loss

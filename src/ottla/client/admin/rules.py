@@ -3,6 +3,7 @@
 `Admin` sends whatever Kafka's protocol allows. These refuse what would do harm, or nothing, without saying so.
 """
 
+import asyncio
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -29,7 +30,6 @@ from ottla.security.acl_checks import (
     problems_among,
     user_problem,
 )
-from ottla.system.timeouts import timeout_after
 
 MAX_PASSWORD_BYTES: Final = 4096
 ONGOING: Final = "Ongoing"
@@ -168,7 +168,7 @@ async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str
         return
     known: set[str] = set()
     with suppress(KafkaError, TimeoutError):
-        async with timeout_after(_LOOKUP_SECONDS):
+        async with asyncio.timeout(_LOOKUP_SECONDS):
             known.update(await required_groups(admin, topic))
             known.update(group.group_id for group in await admin.groups.list_groups())
     if unknown := [name for name in names if name not in known]:

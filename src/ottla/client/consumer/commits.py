@@ -36,7 +36,6 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import EARLIEST_TIMESTAMP, NO_OFFSET, TopicPartition
-from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
@@ -274,7 +273,7 @@ class Commits:
         try:
             offsets = self._automatic(partitions)
             if offsets or self.auto_commits:  # an empty commit still waits for the one that is under way
-                async with timeout_after(seconds):
+                async with asyncio.timeout(seconds):
                     await self._sender.send(offsets)
         except TimeoutError:
             last_error = self._cluster.limits.describe_last_error(since=began_at)

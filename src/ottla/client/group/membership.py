@@ -32,7 +32,6 @@ from ottla.errors import (
     UnstableOffsetCommit,
 )
 from ottla.model import TopicId, TopicPartition
-from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
@@ -282,7 +281,7 @@ class GroupMembership(ABC):
     async def leave(self, *, is_closing: bool = True) -> None:
         """Leave the group, if the coordinator can be reached soon."""
         with suppress(KafkaError, TimeoutError):
-            async with timeout_after(LEAVE_TIMEOUT_SECONDS):
+            async with asyncio.timeout(LEAVE_TIMEOUT_SECONDS):
                 await self._send_leave(is_closing=is_closing)
 
     async def _fetch_committed(self, partitions: Sequence[TopicPartition]) -> Committed:
@@ -325,5 +324,5 @@ async def race(*coroutines: Coroutine[Any, Any, object]) -> None:
 async def wait_for_event(event: asyncio.Event, seconds: float) -> None:
     """Wait until the event is set or the time has passed."""
     with suppress(TimeoutError):
-        async with timeout_after(seconds):
+        async with asyncio.timeout(seconds):
             await event.wait()

@@ -24,7 +24,6 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from ottla.system.addresses import format_address
 from ottla.system.system import hosts_to_try
-from ottla.system.timeouts import timeout_after
 
 
 async def open_connection(
@@ -99,7 +98,7 @@ async def _connecting(address: str, settings: ConnectionSettings) -> AsyncIterat
     """Limit a lookup or the opening of a socket to `connect_timeout_ms`, and raise its errors as `ConnectionLost`."""
     seconds = settings.connect_timeout_ms / 1000
     try:
-        async with timeout_after(seconds):
+        async with asyncio.timeout(seconds):
             yield
     except TimeoutError:
         raise ConnectionLost(address, f"no connection within {seconds:g} s", seconds) from None

@@ -5,6 +5,7 @@ cluster's broker that has lost its database does exactly the same. So the client
 listener without SASL answers a SaslHandshake with ILLEGAL_SASL_STATE.
 """
 
+import asyncio
 from typing import Final
 
 from ottla.client.errors import ConnectionLost
@@ -16,7 +17,6 @@ from ottla.errors import IllegalSaslState, KafkaError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
-from ottla.system.timeouts import timeout_after
 
 PROBE_SECONDS: Final = 2.0
 
@@ -37,7 +37,7 @@ async def _expects_login(address: str, settings: ConnectionSettings) -> bool:
     """Return whether a listener takes SASL, or False if it does not say."""
     try:
         ((host, port),) = parse_bootstrap([address])
-        async with timeout_after(PROBE_SECONDS):
+        async with asyncio.timeout(PROBE_SECONDS):
             probe = await open_connection(host, port, settings)
             try:
                 request = SaslHandshakeRequest(mechanism="PLAIN")

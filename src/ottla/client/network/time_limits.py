@@ -29,7 +29,6 @@ from ottla.client.network.lifetime import Lifetime
 from ottla.client.network.pool import ConnectionPool
 from ottla.client.network.retry import Backoff
 from ottla.errors import KafkaError
-from ottla.system.timeouts import timeout_after
 
 GRACE_SECONDS: Final = 1.0
 """How long a call may outlast `api_timeout_ms`. Retries that get responses then end first, with a precise error."""
@@ -142,7 +141,7 @@ class TimeLimits:
             return max(self._pool.throttled_until(), -math.inf if progress is None else progress.noted_at)
 
         try:
-            async with timeout_after(None) as timeout:
+            async with asyncio.timeout(None) as timeout:
                 countdown = Countdown(seconds, progressed_at, lambda: timeout.reschedule(0))
                 try:
                     yield

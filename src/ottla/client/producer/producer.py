@@ -52,7 +52,6 @@ from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import TopicPartition
 from ottla.records.compression import Codec, deflate
 from ottla.records.record import Headers
-from ottla.system.timeouts import timeout_after, timeout_at
 
 if TYPE_CHECKING:
     from ottla.client.producer.transactions import TransactionManager
@@ -616,7 +615,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
             self._accumulator.check_accepting()
             if self._router.is_routable(record):
                 try:
-                    async with timeout_at(deadline):
+                    async with asyncio.timeout_at(deadline):
                         await self._accumulator.wait_for_memory()
                 except TimeoutError:
                     raise self._buffer_full(record.topic) from None
@@ -657,7 +656,7 @@ async def _lookup_timeout(cluster: Cluster, topic: str, patience_ms: float) -> A
     seconds = max(patience_ms / 1000 + 1, MIN_LOOKUP_SECONDS)
     began_at = asyncio.get_running_loop().time()
     try:
-        async with timeout_after(seconds):
+        async with asyncio.timeout(seconds):
             yield
     except TimeoutError:
         reason = f"no metadata within {seconds:g} s{cluster.limits.describe_last_error(since=began_at)}"

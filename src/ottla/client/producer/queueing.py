@@ -23,7 +23,6 @@ from ottla.client.producer.producer import Producer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.runtime.logs import client_logger
 from ottla.errors import InvalidTopicException, KafkaError, UnknownServerError
-from ottla.system.timeouts import timeout_after
 
 NO_TRANSACTION: Final = -1
 
@@ -64,7 +63,7 @@ class QueueingProducer(Producer):
         """Wait until the inbox may take this record. Raises `BufferFull`."""
         self._drain()
         try:
-            async with timeout_after(self._settings.max_block_ms / 1000):
+            async with asyncio.timeout(self._settings.max_block_ms / 1000):
                 while self._backlogs and self.inbox.backlog_bytes + size_of(record) > self._accumulator.free_bytes:
                     await self._accumulator.wait_for_memory()
         except TimeoutError:

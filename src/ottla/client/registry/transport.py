@@ -25,7 +25,6 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.threads import in_thread, ip_addresses_of
 from ottla.clock import real_monotonic
-from ottla.system.timeouts import timeout_after
 
 for _name in ("httpx", "httpcore.connection", "httpcore.http11", "httpcore.proxy"):
     client_logger(_name)  # they log each request, possibly on the background loop
@@ -128,7 +127,7 @@ class Transport:
         content = None if body is None else json.dumps(body).encode()
         received = bytearray()
         try:
-            async with timeout_after(self._settings.request_timeout_ms / 1000):
+            async with asyncio.timeout(self._settings.request_timeout_ms / 1000):
                 authorization, secret = await self._credentials(endpoint)
                 headers |= {"Authorization": authorization} if authorization else {}
                 async with (

@@ -1,5 +1,6 @@
 """Authenticate a connection with SASL. Each mechanism raises `SaslAuthenticationFailed` if the broker refuses."""
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -16,7 +17,6 @@ from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, S
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from ottla.security.sasl import oauthbearer
 from ottla.security.sasl.scram import HASHES, ScramClient
-from ottla.system.timeouts import timeout_after
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +101,7 @@ class SaslOAuthBearer:
 
     async def _current_token(self, connection: Connection) -> str:
         try:
-            async with timeout_after(connection.request_timeout_ms / 1000):
+            async with asyncio.timeout(connection.request_timeout_ms / 1000):
                 token = await in_thread(self.token)
                 return token if isinstance(token, str) else await token
         except Exception as error:

@@ -35,7 +35,6 @@ from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.running_call import RunningCall
 from ottla.clock import real_monotonic
 from ottla.model import AcknowledgeType, TopicPartition
-from ottla.system.timeouts import timeout_after
 
 if TYPE_CHECKING:
     from ottla.client.worker.queue.source import QueueSource
@@ -342,7 +341,7 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         self._locks.demand += max_records
         self._locks.deadlines.append(deadline)
         try:
-            async with timeout_after(None if timeout_ms is None else max(1, timeout_ms) / 1000):
+            async with asyncio.timeout(None if timeout_ms is None else max(1, timeout_ms) / 1000):
                 while not (taken := self._take(max_records))[0]:
                     self._locks.changed.clear()
                     self._member.wake_sessions()
@@ -358,7 +357,7 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
     async def _take_last_response(self, max_records: int, deadline: float) -> _Taken:
         """Wait for the fetches that ended with the poll, since the broker may have locked records for it."""
         with suppress(TimeoutError):
-            async with timeout_after(LAST_RESPONSE_SECONDS):
+            async with asyncio.timeout(LAST_RESPONSE_SECONDS):
                 while any(end <= deadline for end in self._locks.fetch_deadlines):
                     self._locks.changed.clear()
                     await self._locks.changed.wait()

@@ -38,7 +38,6 @@ from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_LEADER_EPOCH, IsolationLevel, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
 from ottla.records.reading import Aborted, RecordReader, split_readable
-from ottla.system.timeouts import timeout_after
 
 START: Final = "share.auto.offset.reset"
 ISOLATION: Final = "share.isolation.level"
@@ -87,7 +86,7 @@ class GroupSetup:
     async def prepare(self, node_id: int, partitions: Collection[TopicPartition]) -> None:
         """Make the first fetch from some of a leader's partitions safe, or raise `KafkaError`."""
         try:
-            async with timeout_after(SETUP_SECONDS):
+            async with asyncio.timeout(SETUP_SECONDS):
                 missing = await self._set_up(node_id)
                 if missing:
                     await self._check_partitions(node_id, partitions, missing)
@@ -163,7 +162,7 @@ class GroupSetup:
         """Decide about acquired jobs that come from transactions, while the group `may_get_aborted_jobs`."""
         verdicts = [Verdict.STOP] * len(jobs)
         with suppress(KafkaError, TimeoutError):
-            async with timeout_after(SETUP_SECONDS):
+            async with asyncio.timeout(SETUP_SECONDS):
                 if ISOLATION not in await self._read_missing(node_id):  # an operator has set it since our start
                     return [Verdict.RUN] * len(jobs)
                 for index, job in enumerate(jobs):

@@ -17,7 +17,6 @@ from ottla.client.share.session import PendingAcknowledgement, ShareSessionHandl
 from ottla.clock import real_monotonic
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType, TopicPartition
-from ottla.system.timeouts import timeout_after
 
 TICK_SECONDS: Final = 0.2
 """How often leaders and locks are checked; a fraction of the shortest lock duration, which is one second."""
@@ -105,7 +104,7 @@ class ShareGroupMember:
     async def wait_for_fetches(self) -> None:
         """Wait for the responses to the fetches in flight, unless a broker is slow. No further one may be wanted."""
         with suppress(TimeoutError):
-            async with timeout_after(LAST_FETCH_SECONDS):
+            async with asyncio.timeout(LAST_FETCH_SECONDS):
                 while self.locks.fetch_deadlines:
                     self.locks.changed.clear()
                     await self.locks.changed.wait()
@@ -130,7 +129,7 @@ class ShareGroupMember:
         for session in self._sessions.values():
             session.close()
         with suppress(TimeoutError, KafkaError):
-            async with timeout_after(CLOSE_SECONDS):
+            async with asyncio.timeout(CLOSE_SECONDS):
                 await asyncio.gather(*self._tasks, *self._session_tasks, return_exceptions=True)
                 await self.membership.leave()
 

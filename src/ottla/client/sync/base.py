@@ -1,5 +1,6 @@
 """What the blocking clients share. `blocking` derives a method from its asyncio form, so the two cannot differ."""
 
+import asyncio
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
@@ -11,7 +12,6 @@ from typing import Any, Concatenate, Final, NoReturn, Self, overload
 from ottla.client.arguments.validation import hot_path
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.loop_thread import LoopThread
-from ottla.system.timeouts import timeout_after
 
 RELEASE_SECONDS: Final = 5.0
 """How long closing a dropped client may take. It may wait for a listener, which no thread is left to run."""
@@ -112,7 +112,7 @@ class Client[TargetT](Facade[TargetT], ABC):
     async def _release(target: Any) -> None:
         """Close a dropped client as if an exception had left its `with` block, so no unfinished work is committed."""
         with suppress(TimeoutError):
-            async with timeout_after(RELEASE_SECONDS):
+            async with asyncio.timeout(RELEASE_SECONDS):
                 await target.__aexit__(RuntimeError, RuntimeError("the client was dropped"), None)
 
     def __reduce__(self) -> NoReturn:

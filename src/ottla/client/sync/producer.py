@@ -29,7 +29,6 @@ from ottla.client.sync.base import Client, blocking, opened, within
 from ottla.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
-from ottla.system.timeouts import timeout_after
 
 FEED_BYTES: Final = 1 << 20
 """How far `send_many` reads ahead of the producer's buffer."""
@@ -75,7 +74,7 @@ class BlockingDelivery:
         return self._producer._loop.run(self._wait(None if limit_ms is None else limit_ms / 1000))
 
     async def _wait(self, seconds: float | None) -> RecordMetadata:
-        async with timeout_after(seconds):
+        async with asyncio.timeout(seconds):
             return await (await self._producer._target.delivery_of(self._record))
 
     def add_done_callback(self, callback: Callable[[BlockingDelivery], object]) -> None:

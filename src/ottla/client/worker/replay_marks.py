@@ -55,7 +55,6 @@ from ottla.client.worker.replay_letters import ReplayLetters, Stored
 from ottla.client.worker.retries import raise_if_retry
 from ottla.errors import KafkaError
 from ottla.records.record import Record
-from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
@@ -154,7 +153,7 @@ class MarkWriter:
         self._last_mark = mark
         headers = [(letter_format.REPLAYED, NO_LETTER), (MARK, mark), *self._group_headers]
         try:
-            async with timeout_after(MARK_SECONDS):
+            async with asyncio.timeout(MARK_SECONDS):
                 await self._producer.send_and_wait(
                     self._topic, b"", key=mark, partition=MARK_PARTITION, headers=headers
                 )

@@ -23,7 +23,6 @@ from ottla.client.worker.runner import TaskRunner, ThreadRunner
 from ottla.client.worker.schedule import Schedule
 from ottla.client.worker.throttle import Throttle
 from ottla.errors import KafkaError
-from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
@@ -234,7 +233,7 @@ class Worker:
         seconds = min(max_seconds, self.options.drain_timeout_ms / 1000)
         self.schedule.close(windows)
         with suppress(TimeoutError):
-            async with timeout_after(None if math.isinf(seconds) else seconds):
+            async with asyncio.timeout(None if math.isinf(seconds) else seconds):
                 while self.schedule.running_in(windows):
                     self._progress.clear()
                     await self._progress.wait()

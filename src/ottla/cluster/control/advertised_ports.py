@@ -19,7 +19,6 @@ from ottla.broker.metadata.image import ListenerImage
 from ottla.config.listeners import Listener
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.system.addresses import format_address, is_loopback_host
-from ottla.system.timeouts import timeout_after
 
 RETRY_SECONDS: Final = 0.5
 _CONNECT_SECONDS: Final = 5.0
@@ -69,7 +68,7 @@ def _is_own(host: str) -> bool:
 
 async def _is_refused(host: str, port: int) -> bool:
     try:
-        async with timeout_after(_CONNECT_SECONDS):
+        async with asyncio.timeout(_CONNECT_SECONDS):
             transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
     except OSError as error:
         return isinstance(error, ConnectionRefusedError)

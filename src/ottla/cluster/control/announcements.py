@@ -12,7 +12,6 @@ from typing import Final
 
 from ottla.broker.metadata import records
 from ottla.cluster.database.sessions import Connection
-from ottla.system.timeouts import timeout_after
 
 _CHANNEL: Final = "ottla_metadata"
 _CHANGED: Final = "changed"
@@ -66,7 +65,7 @@ class Announcements:
     async def wait_for(self, node_ids: Iterable[int], end_offset: int) -> None:
         """Wait briefly until these brokers have replayed the log up to an offset."""
         with suppress(TimeoutError):
-            async with timeout_after(self._confirmation_seconds):
+            async with asyncio.timeout(self._confirmation_seconds):
                 for node_id in node_ids:
                     while node_id != self._node_id and self._offsets.get(node_id, 0) < end_offset:
                         self._was_confirmed.clear()

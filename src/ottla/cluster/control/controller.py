@@ -29,7 +29,6 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.errors import InvalidConfig, RequestTimedOut
 from ottla.model import TopicId
 from ottla.system.random_ids import random_uuid
-from ottla.system.timeouts import timeout_after
 
 _POLL: Final = """select state, metadata_end,
     (select attempt_id from metadata where base_offset < $1 order by base_offset desc limit 1) as last_attempt
@@ -162,7 +161,7 @@ class SharedController(MetadataController):
                     await self._attempt(future, self.lease_id)
                 else:
                     with suppress(TimeoutError):
-                        async with timeout_after(self._limits.metadata_poll_seconds):
+                        async with asyncio.timeout(self._limits.metadata_poll_seconds):
                             await self._has_work.wait()
         finally:
             self._is_stopped = True

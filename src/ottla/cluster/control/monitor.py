@@ -21,7 +21,6 @@ from ottla.cluster.services import Services
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.replication import REPLICATION_FACTORS
 from ottla.health.health import MAX_LISTED, Health, Problem, ProblemKind
-from ottla.system.timeouts import timeout_after
 
 MAX_CLOCK_SKEW_SECONDS: Final = 5.0
 BRIEF_PROBLEM_CHARACTERS: Final = 400
@@ -257,7 +256,7 @@ class Monitor:
     async def run_reports(self) -> None:
         while True:
             with suppress(TimeoutError):
-                async with timeout_after(self._limits.round_seconds):
+                async with asyncio.timeout(self._limits.round_seconds):
                     await self._is_report_due.wait()
             self._is_report_due.clear()
             await self.report()

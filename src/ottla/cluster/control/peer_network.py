@@ -26,7 +26,6 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsTopic
 from ottla.security.sasl.scram import ScramVerifier
-from ottla.system.timeouts import timeout_after
 
 RECONNECT_SECONDS: Final = 0.1
 _PADDING: Final = "-" * 10_000
@@ -115,7 +114,7 @@ class PeerNetwork:
         if (link := self._links.get(key)) is not None:  # connecting has its own limits
             await asyncio.wait([link])
         with suppress(TimeoutError):
-            async with timeout_after(self._limits.peer_seconds):
+            async with asyncio.timeout(self._limits.peer_seconds):
                 if await asyncio.shield(response) is not None:
                     return None
         self._disconnect(key)
@@ -147,7 +146,7 @@ class PeerNetwork:
     async def _open(self, peer: PeerIdentity, own_id: bytes) -> Connection:
         """Look up the peer here, because a silent name server takes longer than the limit for connecting."""
         try:
-            async with timeout_after(self._limits.lookup_seconds):
+            async with asyncio.timeout(self._limits.lookup_seconds):
                 *preferred, last = await ip_addresses_of(peer.host, peer.port)
         except (OSError, ValueError) as error:  # the name may be invalid
             raise ConnectionLost(f"{peer.host}:{peer.port}", str(error) or "the lookup timed out") from None

@@ -57,7 +57,6 @@ from ottla.engine import Offload
 from ottla.errors import DuplicateBrokerRegistration
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import ProducerIdentity, TopicPartition
-from ottla.system.timeouts import timeout_after
 
 LEAVE_SECONDS: Final = 2.0
 """For each step of leaving. A release of the lease takes a second more if the database is silent."""
@@ -219,7 +218,7 @@ class ControlPlane:
         if self._lease.incarnation_id is None or not self._lease.is_valid():
             return
         try:
-            async with timeout_after(self._limits.handover_seconds):
+            async with asyncio.timeout(self._limits.handover_seconds):
                 await self.metadata.propose(partial(decide_shutdown, self._view, self._lease.incarnation_id))
                 while self.leadership.owned_count:
                     await asyncio.sleep(_DRAIN_POLL_SECONDS)
@@ -235,17 +234,17 @@ class ControlPlane:
             await asyncio.wait([self._leaving], timeout=self._limits.handover_seconds)
         if incarnation_id is not None:
             with suppress(TimeoutError):
-                async with timeout_after(LEAVE_SECONDS):
+                async with asyncio.timeout(LEAVE_SECONDS):
                     await self.metadata.propose(partial(decide_fence, self._view, {incarnation_id}))
         with suppress(TimeoutError):  # if that change was too slow, this lets a peer make it without waiting
-            async with timeout_after(LEAVE_SECONDS):
+            async with asyncio.timeout(LEAVE_SECONDS):
                 await self._try_release()
         if self._leaving is not None:  # the last statements may have revealed lost commits
             await asyncio.wait([self._leaving], timeout=LEAVE_SECONDS)
         self._tasks.cancel_running()
         await self._tasks.wait()
         with suppress(TimeoutError):
-            async with timeout_after(LEAVE_SECONDS):
+            async with asyncio.timeout(LEAVE_SECONDS):
                 await self._monitor.sign_off(trusts_database=not self.failure.done())
 
     # -- joining --

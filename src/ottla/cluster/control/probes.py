@@ -14,7 +14,6 @@ from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import DatabaseError, DatabaseFull, ServiceError, StoreError, StoreFull, StoreRefused
 from ottla.cluster.services import Services, restore_marker
 from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner
-from ottla.system.timeouts import timeout_after
 
 PACKETS_PROBE_BYTES: Final = 16 << 10
 ENTRY_PROBE_BYTES: Final = 1 << 20
@@ -128,20 +127,20 @@ class Probes:
         """
         store, seconds = self._services.store, self._limits.transfer_seconds
         try:
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 await store.put(key, bytes(ENTRY_PROBE_BYTES), is_awaited=True)
         except StoreError as error:
             return Failure(str(error), is_refusal=isinstance(error, StoreRefused))
         except TimeoutError:
             return Failure(f"{store.name} did not accept {ENTRY_PROBE_BYTES >> 20} MiB within {seconds:g} s")
         with suppress(StoreError, TimeoutError):
-            async with timeout_after(self._limits.probe_seconds):
+            async with asyncio.timeout(self._limits.probe_seconds):
                 await store.delete([key])
         return None
 
     async def cache(self) -> Failure | None:
         try:
-            async with timeout_after(self._limits.probe_seconds):
+            async with asyncio.timeout(self._limits.probe_seconds):
                 await asyncio.to_thread(self._probe_cache)
         except OSError as error:
             return Failure(f"cannot write to the cache: {str(error) or 'timed out'}")

@@ -11,7 +11,6 @@ from ottla.cluster.database import name_lookup
 from ottla.cluster.database.url import INVALID_URL, DatabaseUrl
 from ottla.cluster.errors import ClusterError, DatabaseError
 from ottla.cluster.limits import Limits
-from ottla.system.timeouts import timeout_after
 
 type Connection = asyncpg.Connection
 
@@ -182,7 +181,7 @@ class Connector:
             connection = await self._open(host)
             try:
                 await self._check_pooling(host, connection)
-                async with timeout_after(self.step_seconds):
+                async with asyncio.timeout(self.step_seconds):
                     return await self._set_up(connection)
             except BaseException:
                 connection.terminate()
@@ -256,11 +255,11 @@ async def is_standby_missing(connection: Connection) -> bool:
 
 async def _have_own_sessions(first: Connection, second: Connection, step_seconds: float) -> bool:
     """Return False if a pooler shares server sessions between connections, or moves a connection between them."""
-    async with timeout_after(step_seconds):
+    async with asyncio.timeout(step_seconds):
         unnamed = await first.prepare("select pg_backend_pid()", name="")  # a named one would stay in the session
         is_first = f"pg_backend_pid() = {await unnamed.fetchval():d}"
     for _ in range(_POOLING_ROUNDS):
-        async with timeout_after(step_seconds):
+        async with asyncio.timeout(step_seconds):
             if not await _holds(first, is_first) or await _holds(second, is_first):
                 return False
     return True

@@ -11,12 +11,11 @@ from typing import Any
 import asyncpg
 
 from ottla.client.runtime.threads import ip_addresses_of
-from ottla.system.timeouts import timeout_after
 
 
 async def connect(url: str, *, lookup_seconds: float, connect_seconds: float) -> asyncpg.Connection:
     """Open a connection to a URL with one host. Raises what `asyncpg.connect` does, and `TimeoutError`."""
-    async with timeout_after(connect_seconds) as limit:
+    async with asyncio.timeout(connect_seconds) as limit:
         loop = _LookupLoop(limit, lookup_seconds)
         try:
             return await asyncpg.connect(url, loop=loop, timeout=None, target_session_attrs="any")

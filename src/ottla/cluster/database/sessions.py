@@ -81,7 +81,6 @@ from ottla.cluster.database.url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.health.waits import Waits
-from ottla.system.timeouts import timeout_after
 
 __all__ = ["Connection", "Database", "DatabaseSession"]
 
@@ -205,7 +204,7 @@ class Database:
             connection = await self.connect()
             try:
                 asked_at = time.monotonic()
-                async with timeout_after(self.limits.ping_seconds):
+                async with asyncio.timeout(self.limits.ping_seconds):
                     working = await find_working_processes(connection)
             finally:
                 connection.terminate()

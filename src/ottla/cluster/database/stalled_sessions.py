@@ -23,7 +23,6 @@ from ottla.cluster.database.connector import LIMIT_MARK, SESSION_MARK
 from ottla.cluster.database.sessions import Connection, Database
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.limits import Limits
-from ottla.system.timeouts import timeout_after
 
 # A transaction that has locked or changed a row holds an exclusive lock on its own id. PostgreSQL counts a session as
 # idle in its transaction while it still sends the end of a result. `set_config` silences the warning about a session
@@ -78,5 +77,5 @@ async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
     finally:
         ended.set_result(None)
         with suppress(TimeoutError):  # asyncpg may log an error if it is cancelled while it connects
-            async with timeout_after(database.limits.watch_seconds):
+            async with asyncio.timeout(database.limits.watch_seconds):
                 await watching

@@ -16,7 +16,6 @@ from obstore.exceptions import BaseError
 
 from ottla.cluster.errors import StoreError
 from ottla.cluster.limits import Limits
-from ottla.system.timeouts import timeout_after
 
 MAX_SAMPLE_BYTES: Final = 256 << 10
 
@@ -29,10 +28,10 @@ async def sample_link(carry: Callable[[int], Awaitable[object]], size_bytes: int
     """
     loop = asyncio.get_running_loop()
     started_at = loop.time()
-    async with timeout_after(limits.hedge_seconds):
+    async with asyncio.timeout(limits.hedge_seconds):
         await carry(1)
     latency_seconds = loop.time() - started_at
-    async with timeout_after(latency_seconds + limits.sample_seconds):
+    async with asyncio.timeout(latency_seconds + limits.sample_seconds):
         await carry(min(size_bytes // 32 + 1, MAX_SAMPLE_BYTES))
 
 
@@ -57,5 +56,5 @@ async def _hedge_repeatedly[T](
         due_at = loop.time() + 2 * limits.hedge_seconds
         with suppress(BaseError, OSError, StoreError):  # a timeout is an `OSError`
             await sample()
-            async with timeout_after(limits.hedge_seconds):
+            async with asyncio.timeout(limits.hedge_seconds):
                 return await transfer()

@@ -15,7 +15,6 @@ from ottla.cluster.errors import StoreSilent
 from ottla.cluster.limits import Limits
 from ottla.cluster.store.transfers import TransferQueue
 from ottla.health.waits import Waits
-from ottla.system.timeouts import timeout_after
 
 PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""
@@ -72,7 +71,7 @@ class Store(ABC):
         The block has no limit at first, so a slow store gets as long as it needs. Once any small request times out,
         the block is cancelled `seconds` after its start, or at once if that time has passed. It raises `StoreSilent`.
         """
-        limit = timeout_after(None)
+        limit = asyncio.timeout(None)
         try:
             async with limit:
                 self._limits_if_silent[limit] = asyncio.get_running_loop().time() + seconds

@@ -82,7 +82,6 @@ from ottla.cluster.store.hedging import hedged, sample_link
 from ottla.cluster.store.interface import PART_BYTES, Store, StoredObject
 from ottla.cluster.store.transfers import TransferQueue, TransferTimeouts
 from ottla.health.waits import OutsideWait
-from ottla.system.timeouts import timeout_after
 
 CONCURRENT_PARTS: Final = 2
 CONFIRMING_BYTES: Final = 64
@@ -134,7 +133,7 @@ class ObjectStore(Store):
 
     async def within[T](self, request: Awaitable[T], seconds: float | None) -> T:
         try:
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 return await request
         except TimeoutError:
             self.failure_count += 1
@@ -148,7 +147,7 @@ class ObjectStore(Store):
         """Return whether a bucket responds with status 200 instead of 206 if asked for part of this object."""
         if self._folder is None:
             try:
-                async with timeout_after(self._request_seconds):
+                async with asyncio.timeout(self._request_seconds):
                     await self._store.get_range_async(key, start=0, length=1)
             except (BaseError, OSError) as error:
                 return is_whole_object(str(error))  # any other failure may pass, and is left to the probes
@@ -163,7 +162,7 @@ class ObjectStore(Store):
         with suppress(MissingObject):
             await self.within(self._read(key), seconds)
         with suppress(StoreError, TimeoutError):  # no client waits for deletions
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 await self.delete([key])
 
     async def replace(self, key: str, data: bytes) -> None:
@@ -278,7 +277,7 @@ class ObjectStore(Store):
         downloads would wait behind it. So an object that has timed out must deliver one byte to get another turn.
         """
         if key in self._timed_out_keys:
-            async with timeout_after(self._request_seconds):
+            async with asyncio.timeout(self._request_seconds):
                 await self._read_range(key, position + size_bytes - 1, 1)
             self._timed_out_keys.discard(key)
         try:

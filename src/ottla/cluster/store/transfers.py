@@ -11,7 +11,6 @@ from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
 from ottla.cluster.limits import MAX_TRANSFER_SECONDS
-from ottla.system.timeouts import timeout_after
 
 SMALL_BYTES: Final = 64 << 10
 """A smaller transfer never waits for its turn, and its duration says nothing about the link's speed."""
@@ -120,7 +119,7 @@ class TransferTimeouts:
         if min_seconds is None:
             yield lambda: None
             return
-        loop, timeout = asyncio.get_running_loop(), timeout_after(None)
+        loop, timeout = asyncio.get_running_loop(), asyncio.timeout(None)
         advanced_at, longest_seconds = loop.time(), 0.0
 
         def advance() -> None:

@@ -1,5 +1,6 @@
 """The overview."""
 
+import asyncio
 from functools import partial
 from typing import Final
 
@@ -8,7 +9,6 @@ from starlette.responses import Response
 from ottla.console.charts import line_chart
 from ottla.console.queries.lag import GroupRow
 from ottla.console.visit import Visit
-from ottla.system.timeouts import timeout_after
 
 TOP_ROWS: Final = 6
 SILENCE_SECONDS: Final = 2.0
@@ -18,7 +18,7 @@ SILENCE_SECONDS: Final = 2.0
 async def show(visit: Visit) -> Response:
     activity = visit.session.activity
     try:
-        async with timeout_after(SILENCE_SECONDS if visit.health.unanswered else None):
+        async with asyncio.timeout(SILENCE_SECONDS if visit.health.unanswered else None):
             await activity.sample()
     except TimeoutError:
         return visit.render("overview.html", activity=None, cluster=visit.admin.cluster)

@@ -36,7 +36,6 @@ from ottla.search.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, Recor
 from ottla.search.fields import FieldPath, Fields
 from ottla.search.filtering import RecordFilter
 from ottla.search.unexamined import Unexamined
-from ottla.system.timeouts import timeout_after
 
 FIRST_WINDOW: Final = 8
 WINDOW_GROWTH: Final = 3
@@ -284,7 +283,7 @@ async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Deco
     decoder, pacer, scans = decoder or Decoder(), _Pacer(), list(every)
 
     async def run_round(chosen: Sequence[_PartitionScan], patience: float | None) -> None:
-        async with timeout_after(patience):
+        async with asyncio.timeout(patience):
             is_complete = await _read_windows(cluster, chosen, search.isolation)
         share, stop = 1 / min(len(scans), ROUND_PARTITIONS), time.monotonic() + search.seconds
         windows = {scan: scan.end_reading(share, is_complete=is_complete) for scan in chosen}

@@ -1,5 +1,6 @@
 """Lag for the group tables, and lag as time."""
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -11,7 +12,6 @@ from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.search.fetching import Ranges, read_ranges
-from ottla.system.timeouts import timeout_after
 
 TIME_LAG_SECONDS: Final = 1.0
 
@@ -70,7 +70,7 @@ async def time_lags(admin: Admin, rows: Sequence[PartitionLag], now_ms: int) -> 
                 ages[partition] = max(0, now_ms - records[0].timestamp)
 
     with suppress(KafkaError, TimeoutError):  # needs Read on the topics
-        async with timeout_after(TIME_LAG_SECONDS):
+        async with asyncio.timeout(TIME_LAG_SECONDS):
             stable = await available_offsets(admin.cluster, unread, LATEST_TIMESTAMP, IsolationLevel.READ_COMMITTED)
             unread = {key: offsets for key, offsets in unread.items() if key in stable}
             decided = {key: range(offsets.start, stable[key]) for key, offsets in unread.items()}

@@ -4,6 +4,7 @@ A replay stores a receipt in each partition that has the letter, and a queue's w
 provisional letter. So only the rest of a letter's partition matters.
 """
 
+import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing, suppress
@@ -16,7 +17,6 @@ from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
 from ottla.search.fetching import Ranges, committed_ranges, log_ranges, read_ranges
-from ottla.system.timeouts import timeout_after
 
 SEARCH_SECONDS: Final = 5.0
 """How long a page looks for one letter's receipt."""
@@ -52,7 +52,7 @@ async def replay_warning(admin: Admin, partition: TopicPartition, record: Record
     if not is_letter(record):
         return ""
     try:
-        async with timeout_after(SEARCH_SECONDS):
+        async with asyncio.timeout(SEARCH_SECONDS):
             logs, open_transactions = await committed_ranges(admin, [partition])
             letters = {(partition, record.offset): letter_id(record)}
             if [place async for place in _finished_among(admin, letters, logs)]:
@@ -67,7 +67,7 @@ async def find_finished(admin: Admin, letters: Mapping[Place, bytes]) -> set[Pla
     finished: set[Place] = set()
     if letters:
         with suppress(TimeoutError, KafkaError):
-            async with timeout_after(LABEL_SECONDS):
+            async with asyncio.timeout(LABEL_SECONDS):
                 partitions = {partition for partition, _ in letters}
                 logs = await log_ranges(admin, partitions, IsolationLevel.READ_COMMITTED)
                 async for place in _finished_among(admin, letters, logs):

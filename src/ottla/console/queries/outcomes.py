@@ -20,7 +20,6 @@ from ottla.records.batch import RecordBatch
 from ottla.records.control import ControlType, control_type_of
 from ottla.records.reading import NO_LIMIT, Aborted
 from ottla.search.fetching import batches_in, fetch
-from ottla.system.timeouts import timeout_after
 
 MAX_SECONDS: Final = 5.0
 
@@ -66,7 +65,7 @@ async def find_outcomes(admin: Admin, topic: str, writes: Iterable[Write]) -> Ou
 
     if outcomes:
         with suppress(KafkaError, TimeoutError):
-            async with timeout_after(MAX_SECONDS):
+            async with asyncio.timeout(MAX_SECONDS):
                 starts = await _open_transactions(admin, by_partition)
                 await asyncio.gather(*(resolve(partition, starts.get(partition, {})) for partition in by_partition))
     return outcomes

@@ -18,7 +18,6 @@ from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_rea
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.system.system import IS_WINDOWS, writable_bytes
-from ottla.system.timeouts import timeout_after
 
 WRITE_SECONDS: Final = 0.2
 YIELD_SECONDS: Final = 0.01
@@ -102,7 +101,7 @@ class Printer:
                 await self._write_piece(batch)
         except asyncio.CancelledError:
             with suppress(TimeoutError):
-                async with timeout_after(FINISH_SECONDS):
+                async with asyncio.timeout(FINISH_SECONDS):
                     while batch.is_inside_record:
                         await self._write_piece(batch)
             raise

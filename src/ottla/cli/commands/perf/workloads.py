@@ -20,7 +20,6 @@ from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.system.timeouts import timeout_after
 
 POLL_MS: Final = 100
 """Poll timeout. The last offsets may be transaction markers or compacted, in which case no record arrives."""
@@ -194,7 +193,7 @@ async def measure_latency(
                 if producer.failed_count:
                     break  # flush raises the error
             await producer.flush()
-            async with timeout_after(LATE_SECONDS):
+            async with asyncio.timeout(LATE_SECONDS):
                 await reader
         except asyncio.CancelledError:
             say_stopped(len(received))

@@ -8,6 +8,7 @@ Reading a whole topic before each send would be slow, so there are two steps. A 
 place, which in most topics none is. Only then is the topic searched, so that no record is doubted without cause.
 """
 
+import asyncio
 from contextlib import aclosing, suppress
 from itertools import starmap
 from typing import Final
@@ -21,7 +22,6 @@ from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.hashing import partition_for_key
 from ottla.schemas.json_text import shown
 from ottla.search.fetching import Ranges, log_ranges, read_ranges
-from ottla.system.timeouts import timeout_after
 
 SAMPLED_OFFSETS: Final = 2000
 """At the start of the topic, and as many at its end. Each partition gets its share, but at least `MIN_OFFSETS`."""
@@ -101,7 +101,7 @@ class KeyPlacement:
         """Note where the keys of these offsets are. Return whether all of them could be read."""
         runs = read_ranges(self._admin.cluster, ranges, IsolationLevel.READ_COMMITTED)
         with suppress(KafkaError, TimeoutError):
-            async with timeout_after(MAX_SECONDS), aclosing(runs):
+            async with asyncio.timeout(MAX_SECONDS), aclosing(runs):
                 async for run in runs:
                     for record in run.records:
                         if record.key:

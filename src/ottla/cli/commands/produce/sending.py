@@ -26,7 +26,6 @@ from ottla.errors import (
 )
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.inputs.times import ExactTime, format_time
-from ottla.system.timeouts import timeout_after
 
 if TYPE_CHECKING:
     from ottla.cli.commands.produce.key_placement import KeyPlacement
@@ -301,7 +300,7 @@ class TopicSender:
         finishing = asyncio.create_task(finish())
         delivered = -1
         with wait_notice(self.producer), suppress(TimeoutError):
-            async with timeout_after(DRAIN_SECONDS):
+            async with asyncio.timeout(DRAIN_SECONDS):
                 while not finishing.done() and self.producer.delivered_count > delivered:
                     delivered = self.producer.delivered_count
                     await asyncio.wait([finishing], timeout=STALL_SECONDS)

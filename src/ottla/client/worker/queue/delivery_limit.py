@@ -16,7 +16,6 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.share.group_setup import LIMIT_SETTING
 from ottla.client.worker.throttle import Throttle
 from ottla.errors import KafkaError
-from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
@@ -57,7 +56,7 @@ class DeliveryLimit:
 
     async def _ask_broker(self) -> int | None:
         with suppress(KafkaError, TimeoutError):
-            async with timeout_after(LOOKUP_SECONDS):
+            async with asyncio.timeout(LOOKUP_SECONDS):
                 settings = await read_settings(self._cluster, ConfigResource.group(self._group_id), [LIMIT_SETTING])
             if LIMIT_SETTING in settings and (limit := settings[LIMIT_SETTING].value):
                 return int(limit)

@@ -36,7 +36,6 @@ from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for, s
 from ottla.client.worker.throttle import Throttle
 from ottla.errors import KafkaError, RebalanceInProgress, UnknownTopicOrPartition
 from ottla.model import NO_OFFSET
-from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
@@ -143,7 +142,7 @@ class Stage:
         self._flushes += 1
         self.wake()
         try:
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 while self._task is not None and not self._task.done() and self._has_work(states):
                     self._changed.clear()
                     await self._changed.wait()
@@ -170,7 +169,7 @@ class Stage:
         """After `stop`, try for `ABORT_SECONDS` to abort an open transaction, which blocks `read_committed` readers."""
         if self._parts and not self._writer.is_in_doubt:
             with suppress(KafkaError, TimeoutError):
-                async with timeout_after(ABORT_SECONDS):
+                async with asyncio.timeout(ABORT_SECONDS):
                     await self._writer.settle()
 
     # ---- choosing the records
