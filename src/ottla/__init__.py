@@ -6,13 +6,6 @@ the package imports them from here.
 PYTEST_DONT_REWRITE: this marker stops pytest from warning if the package is imported before its plugin is loaded.
 """
 
-from typing import TYPE_CHECKING
-
-from ottla.lazy_exports import lazy_exports
-
-if TYPE_CHECKING:
-    from ottla.records.reading import Decoded, decode
+lazy from ottla.records.reading import Decoded, decode
 
 __all__ = ["Decoded", "decode"]
-
-__getattr__ = lazy_exports(__name__, dict.fromkeys(__all__, "records.reading"))

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple, Self
+lazy from ipaddress import ip_address, ip_network
 
 ANONYMOUS: Final = "User:ANONYMOUS"
 """The principal of a connection that has not authenticated."""
@@ -186,8 +187,6 @@ def parse_super_users(text: str) -> frozenset[str]:
 def _host_matches(pattern: str, host: str) -> bool:
     if pattern in (WILDCARD, host):
         return True
-    from ipaddress import ip_address, ip_network  # rarely needed, so not imported at startup
-
     try:  # also equates spellings of an IPv6 address: Kafka writes ::1 as 0:0:0:0:0:0:0:1
         return ip_address(host) in ip_network(pattern, strict=False)
     except ValueError:

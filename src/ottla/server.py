@@ -7,7 +7,7 @@ modified until the listeners are bound. Shutdown stops accepting, completes pend
 import asyncio
 import errno
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import ListenerImage
@@ -32,14 +32,19 @@ from ottla.health.health import Problem, ProblemKind
 from ottla.health.waits import TICK_SECONDS
 from ottla.storage.fs.files import FileSystem
 from ottla.system.addresses import IPV4_LOOPBACK, describe_taken_twin, format_address
+lazy from ottla.broker.metadata.declared_topics import create_declared_topics
+lazy from ottla.broker.security.credentials import create_initial_users
+lazy from ottla.broker.security.delegation_tokens import DelegationTokens
+lazy from ottla.cluster.control.plane import ControlPlane
+lazy from ottla.dialects.kafka.cluster_gate import ClusterGate
+lazy from ottla.dialects.own_listeners import OwnListeners
+lazy from ottla.dialects.peer_listener import create_peer_listener, peer_hosts
+lazy from ottla.dialects.secure import SecureListeners
+lazy from ottla.engines.cluster import ClusterEngine
+lazy from ottla.metrics.broker import BrokerMetrics
 
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "PortInUse", "Server", "StartError"]
 
-if TYPE_CHECKING:
-    from ottla.cluster.control.plane import ControlPlane
-    from ottla.dialects.own_listeners import OwnListeners
-    from ottla.dialects.secure import SecureListeners
-    from ottla.metrics.broker import BrokerMetrics
 
 DRAIN_SECONDS: Final = 2.0
 HEALTH_CHECK_SECONDS: Final = 10
@@ -101,8 +106,6 @@ class Server:
     def _create_engine(self, filesystem: FileSystem | None) -> Engine:
         """The engine factory: the only code here that knows where data is stored."""
         if self.config.is_clustered:
-            from ottla.engines.cluster import ClusterEngine  # imports the optional dependencies
-
             return ClusterEngine(self.config, self.clock, self._offload, is_read_only=self._is_read_only)
         return LocalEngine(
             self.config, self.clock, self.timers, self._offload, filesystem=filesystem, is_read_only=self._is_read_only
@@ -122,8 +125,6 @@ class Server:
 
     def own_listeners(self) -> OwnListeners:
         """Return the listeners through which the broker's console and registry can reach it. Call it after `start`."""
-        from ottla.dialects.own_listeners import OwnListeners  # a broker without either starts faster
-
         return OwnListeners(self.config, self.broker, self.listeners, self.secure_listeners)
 
     def readiness_problems(self) -> list[str]:
@@ -179,8 +180,6 @@ class Server:
     async def create_declared_topics(self) -> None:
         """Create the missing topics of `ottla.topics`, as `start` does. Raises `ConfigError`."""
         if self.config.text("ottla.topics"):
-            from ottla.broker.metadata.declared_topics import create_declared_topics
-
             await run_steps(self.broker.time_slices, create_declared_topics(self.broker.metadata))
 
     @staticmethod
@@ -223,18 +222,12 @@ class Server:
         parts.health.add_check(check_descriptors)
         self._engine.start_background_tasks(lambda: self.broker.coordinators.unread.guard)
         if self._with_metrics:
-            from ottla.metrics.broker import BrokerMetrics
-
             self.metrics = BrokerMetrics(self, self._engine)
 
     async def _prepare_credentials(self, broker: Broker) -> None:
         if users := self.config.text("ottla.scram.initial.users"):
-            from ottla.broker.security.credentials import create_initial_users
-
             await run_steps(broker.time_slices, create_initial_users(broker.metadata, users))
         if self.config.text("delegation.token.secret.key"):
-            from ottla.broker.security.delegation_tokens import DelegationTokens
-
             DelegationTokens(broker.metadata, self.clock).schedule_removal(self.timers, broker.time_slices)
 
     def _new_broker(self, parts: EngineParts) -> Broker:
@@ -256,9 +249,6 @@ class Server:
 
     async def _attach_cluster(self, control: ControlPlane) -> None:
         """Add what only a cluster broker has: the gate for clients' requests, and the listener for its peers."""
-        from ottla.dialects.kafka.cluster_gate import ClusterGate
-        from ottla.dialects.peer_listener import create_peer_listener, peer_hosts
-
         self.admission.attach_last(ClusterGate(self.broker, control.leadership))
         control.on_lapse = self._disconnect_clients
         bound, advertised = peer_hosts(self.config, self.listeners)
@@ -287,8 +277,6 @@ class Server:
         for configured in self.config.listeners:
             dialect = dialects.of(configured)
             if configured.is_secured:
-                from ottla.dialects.secure import SecureListeners
-
                 self.secure_listeners = self.secure_listeners or SecureListeners(broker, self._offload, local_host_name)
                 dialect = await self.secure_listeners.secure(configured, dialect)
             listener = ProtocolListener(

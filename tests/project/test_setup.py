@@ -117,6 +117,32 @@ def test_no_compiled_module_has_a_coroutine(setup):
         assert not any(isinstance(node, ast.AsyncFunctionDef) for node in nodes), path
 
 
+@pytest.mark.slow
+def test_no_compiled_module_has_a_lazy_import(setup):
+    """mypyc accepts the keyword, but imports at once."""
+    for path in setup["compiled_sources"]():
+        nodes = ast.walk(ast.parse(Path(path).read_text(encoding="utf-8")))
+        assert not any(getattr(node, "is_lazy", False) for node in nodes), path
+
+
+@pytest.mark.slow
+def test_other_modules_import_lazily_instead_of_inside_functions(setup):
+    def imports_in_a_function(path):
+        nodes = ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+        return any(isinstance(node, ast.Import | ast.ImportFrom) for one in functions for node in ast.walk(one))
+
+    others = set(Path("src/ottla").rglob("*.py")) - set(map(Path, setup["compiled_sources"]()))
+    assert {path.relative_to("src/ottla").as_posix() for path in others if imports_in_a_function(path)} <= {
+        "testing/plugin.py",  # pytest reads every attribute of a plugin, and would so import it all in each run
+        # These import modules that only some platforms or installations have.
+        "schemas/protobuf/protoc_child.py",
+        "system/system.py",
+        "testing/wrapped_command.py",
+        "web/worker.py",
+    }
+
+
 def test_each_compiled_module_knows_its_own_file(setup):
     """Otherwise Python 3.15 warns when it prints a traceback that passes through the module."""
     for source in setup["compiled_sources"]():

@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from uuid import uuid4
 
 from ottla.broker.leadership import Leadership
 from ottla.broker.runtime.background import BackgroundWork
@@ -31,14 +32,15 @@ from ottla.model import (
     SHARE_GROUP_STATE_TOPIC,
     TRANSACTION_TOPIC,
 )
-
-if TYPE_CHECKING:
-    from ottla.broker.groups.coordinator import GroupCoordinator
-    from ottla.broker.runtime.shards import ShardServices, ShardSet
-    from ottla.broker.share.coordinator import ShareCoordinator
-    from ottla.broker.transactions.coordinator import TransactionCoordinator
-    from ottla.broker.unread.parts import UnreadRecords
-    from ottla.broker.view import BrokerView
+lazy from ottla.broker.groups.classic.rebalance import GroupServices
+lazy from ottla.broker.groups.coordinator import GroupCoordinator
+lazy from ottla.broker.metadata.restore_mark import read_pauses
+lazy from ottla.broker.runtime.shards import ShardServices, ShardSet
+lazy from ottla.broker.share.coordinator import ShareCoordinator
+lazy from ottla.broker.transactions.coordinator import TransactionCoordinator
+lazy from ottla.broker.transactions.shard import TransactionServices
+lazy from ottla.broker.unread.parts import UnreadRecords
+lazy from ottla.broker.view import BrokerView
 
 _log = logging.getLogger(__name__)
 
@@ -89,12 +91,6 @@ class Coordinators:
     def groups(self) -> GroupCoordinator:
         """The coordinator of consumer groups and their committed offsets."""
         if self._groups is None:
-            from uuid import uuid4
-
-            from ottla.broker.groups.classic.rebalance import GroupServices
-            from ottla.broker.groups.coordinator import GroupCoordinator
-            from ottla.broker.metadata.restore_mark import read_pauses
-
             self._groups = GroupCoordinator(
                 runtime=self._shard_services(),
                 services=GroupServices(
@@ -126,9 +122,6 @@ class Coordinators:
     def transactions(self) -> TransactionCoordinator:
         """The transaction coordinator."""
         if self._transactions is None:
-            from ottla.broker.transactions.coordinator import TransactionCoordinator
-            from ottla.broker.transactions.shard import TransactionServices
-
             services = TransactionServices(
                 self._broker.clock,
                 self._metadata.settings,
@@ -144,8 +137,6 @@ class Coordinators:
     def share_state(self) -> ShareCoordinator:
         """The store of share groups' delivery state."""
         if self._share_state is None:
-            from ottla.broker.share.coordinator import ShareCoordinator
-
             self._share_state = ShareCoordinator(
                 self._broker,
                 self._shard_services(),
@@ -158,8 +149,6 @@ class Coordinators:
     def unread(self) -> UnreadRecords:
         """The parts that keep records for required groups, and report the records that any group misses."""
         if self.started_unread is None:
-            from ottla.broker.unread.parts import UnreadRecords
-
             self.started_unread = UnreadRecords(self._broker, self._peers, self.started)
         return self.started_unread
 
@@ -242,8 +231,6 @@ class Coordinators:
             shards.close()
 
     def _shard_services(self) -> ShardServices:
-        from ottla.broker.runtime.shards import ShardServices
-
         broker = self._broker
         return ShardServices(
             self._store,

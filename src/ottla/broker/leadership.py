@@ -4,14 +4,12 @@ A single broker has `SoleLeadership`. A cluster's implementation is in `cluster/
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.lease import Lease
 from ottla.broker.runtime.time_slices import Steps
-
-if TYPE_CHECKING:
-    from ottla.broker.runtime.shards import ShardSet
+lazy from ottla.broker.runtime.shards import ShardSet
 
 
 class Leadership(Protocol):

@@ -2,7 +2,6 @@
 
 import logging
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
 from ottla.broker.runtime.peers import (
     AddPartitions,
@@ -17,10 +16,8 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import wait_for
 from ottla.errors import KafkaError, NotLeaderOrFollower
 from ottla.model import EARLIEST_TIMESTAMP, EPOCH_BUMP_VERSION, TopicPartition, TxnMarker
-
-if TYPE_CHECKING:
-    from ottla.broker.broker import Broker
-    from ottla.broker.runtime.share_state import StateCall
+lazy from ottla.broker.broker import Broker
+lazy from ottla.broker.runtime.share_state import StateCall
 
 _log = logging.getLogger(__name__)
 

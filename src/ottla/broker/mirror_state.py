@@ -4,6 +4,8 @@ from typing import Final
 
 from ottla.errors import PolicyViolation
 from ottla.model import NO_OFFSET
+lazy from ottla.config.mirror_mark import COPYING, PROMOTING, MirrorMark
+lazy from ottla.config.values import ConfigError
 
 SILENCE_SECONDS: Final = 30.0
 """A running copier reports more often than this."""
@@ -39,9 +41,6 @@ class MirrorState:
 
     def follow(self, setting: str) -> None:
         """Apply the topic's mark. One that a later release wrote allows no write at all."""
-        from ottla.config.mirror_mark import COPYING, PROMOTING, MirrorMark
-        from ottla.config.values import ConfigError
-
         try:
             mark = MirrorMark.parse(setting)
         except ConfigError:

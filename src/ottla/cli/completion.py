@@ -5,6 +5,8 @@ import sys
 import click
 from click.shell_completion import FishComplete, add_completion_class, get_completion_class
 
+lazy from ottla.cli.registry import COMPLETE_VARIABLE, PROGRAM, cli
+
 
 class FishCompleteWithCommas(FishComplete):
     """Fixes Click's fish script, which truncates descriptions at the first comma."""
@@ -25,8 +27,6 @@ def completion(shell: str) -> None:
     zsh:  ottla completion zsh > "${fpath[1]}/_ottla"
     fish: ottla completion fish > ~/.config/fish/completions/ottla.fish
     """
-    from ottla.cli.registry import COMPLETE_VARIABLE, PROGRAM, cli
-
     kind = get_completion_class(shell)
     assert kind is not None
     sys.stdout.write(kind(cli, {}, PROGRAM, COMPLETE_VARIABLE).source() + "\n")

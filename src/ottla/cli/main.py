@@ -4,6 +4,7 @@ import gc
 import sys
 from collections.abc import Sequence
 from io import TextIOWrapper
+lazy from importlib import import_module
 
 from ottla.cli.common.process import (
     drop_output,
@@ -13,6 +14,10 @@ from ottla.cli.common.process import (
     raise_on_interrupt,
     standardize_output,
 )
+lazy from ottla._build import version_line
+lazy from ottla.cli.aliases import resolve_aliases
+lazy from ottla.cli.registry import run_command
+lazy from ottla.cli.serve.command import main as serve
 
 _KAFKA_SCRIPTS = {
     "kafka-acls": "acls",
@@ -47,22 +52,13 @@ def main(arguments: Sequence[str] | None = None) -> None:
 def _run(words: list[str]) -> int:
     if words[:1] == ["serve"]:
         gc.disable()  # until the broker is ready: startup allocates many objects but little garbage
-        from ottla.cli.serve.command import main as serve
-
         return serve(words[1:])
     if words and words[0] in _KAFKA_SCRIPTS:
-        from importlib import import_module
-
         code: int = import_module(f"ottla.cli.kafka_scripts.{_KAFKA_SCRIPTS[words[0]]}").main(words[1:])
         return code
     if words in (["--version"], ["-V"]):
-        from ottla._build import version_line
-
         sys.stdout.write(version_line() + "\n")
         return 0
-    from ottla.cli.aliases import resolve_aliases
-    from ottla.cli.registry import run_command
-
     return run_command(resolve_aliases(words))
 
 

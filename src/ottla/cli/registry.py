@@ -7,10 +7,15 @@ from importlib import import_module
 from typing import Final, NamedTuple
 
 import click
+lazy from click.shell_completion import shell_complete
 
 from ottla.cli.common.process import raise_on_interrupt
 from ottla.cli.common.signals import INTERRUPTED
 from ottla.cli.habits import common_option_length, option_remedy, similar_command
+lazy from ottla._build import version_line
+lazy from ottla.cli.common.output import FAILED, describe_invalid, describe_os_error, say, say_error
+lazy from ottla.cli.serve.command import main
+lazy from ottla.config.redaction import hide_stray_secrets
 
 PROGRAM: Final = "ottla"
 COMPLETE_VARIABLE: Final = "_OTTLA_COMPLETE"
@@ -93,8 +98,6 @@ class Commands(click.Group):
 
 def _show_version(ctx: click.Context, parameter: click.Parameter, is_set: bool) -> None:
     if is_set:
-        from ottla._build import version_line
-
         click.echo(version_line())
         ctx.exit()
 
@@ -118,14 +121,10 @@ def run_command(words: Sequence[str]) -> int:
     """Run one command and return its exit code. Raises `BrokenPipeError` if stdout's reader has exited."""
     completing = os.environ.get(COMPLETE_VARIABLE)
     if completing:
-        from click.shell_completion import shell_complete
-
         return shell_complete(cli, {}, PROGRAM, COMPLETE_VARIABLE, completing)
     try:
         reached, words = _find_command(words)
         if reached.command.no_args_is_help and words == reached.command_path.split()[1:]:  # click 8.1 would succeed
-            from ottla.cli.common.output import say
-
             for line in reached.get_help().splitlines():
                 say(line)
             return click.UsageError.exit_code
@@ -165,8 +164,6 @@ def _find_command(words: Sequence[str]) -> tuple[click.Context, list[str]]:
 
 
 def _report_error(error: click.ClickException | OSError | ValueError, words: Sequence[str]) -> int:
-    from ottla.cli.common.output import FAILED, describe_invalid, describe_os_error, say_error
-
     if isinstance(error, OSError):
         say_error(describe_os_error(error))
         return FAILED
@@ -178,8 +175,6 @@ def _report_error(error: click.ClickException | OSError | ValueError, words: Seq
 
 
 def _one_line(error: click.ClickException, words: Sequence[str]) -> str:
-    from ottla.config.redaction import hide_stray_secrets
-
     context = error.ctx if isinstance(error, click.UsageError) else None
     options = [] if context is None else [parameter.name or "" for parameter in context.command.params]
     message = error.format_message()
@@ -197,6 +192,4 @@ def _one_line(error: click.ClickException, words: Sequence[str]) -> str:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def serve(arguments: tuple[str, ...]) -> None:
     """Run a broker; see `ottla serve --help`."""
-    from ottla.cli.serve.command import main
-
     sys.exit(main(list(arguments)))

@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
+lazy from importlib.util import find_spec
 
 from ottla.acls import parse_super_users
 from ottla.config.broker_settings import (
@@ -32,6 +33,9 @@ from ottla.config.setting import READ_ONLY
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.unexpanded import check_expanded
 from ottla.config.values import ConfigError, Value
+lazy from ottla.config.declared_topics import parse_declared_topics
+lazy from ottla.config.providers import resolve_placeholders
+lazy from ottla.system.extras import install_advice
 
 __all__ = ["BrokerConfig", "ConfigError", "environment_properties", "is_known_setting", "parse_overrides"]
 
@@ -115,8 +119,6 @@ class BrokerConfig:
         if is_jafka(properties):
             properties = from_jafka(properties)
         if properties.get("config.providers"):
-            from ottla.config.providers import resolve_placeholders
-
             properties = resolve_placeholders(properties)
         _reject_unsupported(properties)
         raw = _with_one_node_id(properties)
@@ -336,8 +338,6 @@ class BrokerConfig:
         self._check_cluster()
         self._check_topic_defaults()
         if topics := self.text("ottla.topics"):
-            from ottla.config.declared_topics import parse_declared_topics
-
             parse_declared_topics(topics)
         self._check_codec("offsets.topic.compression.codec")
         self._check_order("group.min.session.timeout.ms", "group.max.session.timeout.ms")
@@ -370,11 +370,7 @@ class BrokerConfig:
             self.warnings.append(SINGLE_CAP_IN_CLUSTER)
         if len(self.log_dirs) > 1:
             self.warnings.append("log.dirs: a cluster broker uses only the first directory, as its cache")
-        from importlib.util import find_spec
-
         if not all(map(find_spec, ("asyncpg", "obstore"))):
-            from ottla.system.extras import install_advice
-
             raise ConfigError(f"ottla.cluster.database: needs asyncpg and obstore; {install_advice('cluster')}")
 
     def _check_custom_classes(self) -> None:

@@ -21,6 +21,7 @@ from ottla.config.memory_budgets import default_here
 from ottla.config.setting import LIST, READ_ONLY, REQUIRED, STRING, Scope, Setting, Synonym
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import ConfigType
+lazy from ottla.config.documentation import sentence
 
 UNKNOWN_TYPE = 0
 """The type of an unknown key."""
@@ -129,8 +130,6 @@ def describe_broker_default(layers: BrokerLayers, keys: Collection[str] | None =
 
 def documented(entries: Iterable[DescribedSetting], scope: Scope) -> list[DescribedSetting]:
     """Add each setting's documentation."""
-    from ottla.config.documentation import sentence  # not needed at startup
-
     return [entry._replace(documentation=sentence(scope, entry.name)) for entry in entries]
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
+lazy import difflib
 
 from ottla.config.broker_settings import (
     BROKER_SETTINGS,
@@ -17,6 +18,7 @@ from ottla.config.listeners import JAFKA, Listener
 from ottla.config.redaction import STRAY_LINE, may_be_secret
 from ottla.config.setting import Scope
 from ottla.config.topic_settings import OTTLA_TOPIC_SETTINGS, TOPIC_SETTINGS
+lazy from ottla.config.documentation import has_effect
 
 REFUSED: Final = {
     "client.quota.callback.class": "quota callbacks are Java classes, which cannot run here",
@@ -45,8 +47,6 @@ def is_known_setting(name: str) -> bool:
 
 def similar_setting(name: str, min_similarity: float = 0.85) -> str | None:
     """Return the broker setting of which `name` may be a misspelling, or the name at the level of a topic."""
-    import difflib  # slow to import, and only needed for a typo
-
     meant = {setting.name: setting.synonyms[0].name for setting in TOPIC_SETTINGS.values() if setting.synonyms}
     meant |= {setting: setting for setting in BROKER_SETTINGS}
     return next(map(meant.get, difflib.get_close_matches(name.lower(), meant, n=1, cutoff=min_similarity)), None)
@@ -70,8 +70,6 @@ def near_miss(name: str) -> str | None:
 
 
 def _is_among(word: str, words: Sequence[str]) -> bool:
-    import difflib  # slow to import, and only needed for a typo
-
     return bool(difflib.get_close_matches(word, words, n=1, cutoff=_WORD_SIMILARITY))
 
 
@@ -105,8 +103,6 @@ def ignored_settings(properties: Mapping[str, str], listeners: Sequence[Listener
     """Return the keys of known settings that nothing reads, given these listeners."""
     if properties.keys() <= PLAINLY_EFFECTIVE:
         return []
-    from ottla.config.documentation import has_effect
-
     views = [_ListenerView(properties, listener) for listener in (*listeners, *_https_ports(properties, listeners))]
     return [
         key

@@ -7,6 +7,7 @@ from typing import Final
 from ottla.config.broker_config import ADVERTISED, INTER_BROKER_LISTENER, INTER_BROKER_PROTOCOL
 from ottla.config.listeners import OTHER_DIALECTS, SECURITY_PROTOCOLS, parse_protocol_map
 from ottla.config.values import ConfigError
+lazy from ottla.config.providers import resolve_placeholders
 
 _PROTOCOL_MAP: Final = "listener.security.protocol.map"
 _INTER_BROKER: Final = (INTER_BROKER_LISTENER, INTER_BROKER_PROTOCOL)
@@ -18,8 +19,6 @@ def listen_properties(address: str, configured: Mapping[str, str]) -> dict[str, 
     None unsets a setting. Raises `ConfigError` for an invalid protocol map or placeholder.
     """
     if configured.get("config.providers"):
-        from ottla.config.providers import resolve_placeholders
-
         configured = resolve_placeholders(configured)
     advertised = _by_name(configured.get(ADVERTISED, ""))
     controllers = _by_name(configured.get("controller.listener.names", ""))

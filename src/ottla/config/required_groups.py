@@ -7,6 +7,7 @@ names, because an upgrade must not take the protection from a group.
 import re
 from collections.abc import Iterable
 from typing import Final
+lazy import unicodedata
 
 from ottla.config.topic_settings import REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.errors import InvalidConfig
@@ -51,8 +52,6 @@ def check_group_count(old_text: str | None, new_text: str | None) -> None:
 
 def looks_misspelled(group_id: str) -> bool:
     """Whether a name has a character that was probably meant as syntax, as in `"a"`, `a;b`, `a b` and `a*`."""
-    import unicodedata  # only needed when a list is set
-
     return any(one in _SYNTAX or unicodedata.category(one).startswith(_SYNTAX_CATEGORIES) for one in group_id)
 
 

@@ -1,11 +1,10 @@
 """The settings of the cap on the total size, and what they mean for a topic. Both engines use them."""
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-if TYPE_CHECKING:  # the client imports the names of the settings, and must not load the broker's tables for that
-    from ottla.config.broker_config import BrokerConfig
-    from ottla.config.log_config import LogConfig
-    from ottla.model import TopicPartition
+lazy from ottla.config.broker_config import BrokerConfig
+lazy from ottla.config.log_config import LogConfig
+lazy from ottla.model import TopicPartition
 
 SINGLE_CAP: Final = "ottla.log.max.total.bytes"
 CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"

@@ -8,6 +8,7 @@ from ottla.config.setting import BOOLEAN, DOUBLE, INT, LIST, LONG, MEDIUM, STRIN
 from ottla.config.validators import Items, ListOf, RangeOr, at_least, between, list_of, one_of
 from ottla.config.values import INT64_MAX, ConfigError, Value
 from ottla.errors import InvalidConfig
+lazy from ottla.config.mirror_mark import MirrorMark
 
 THROTTLED_REPLICAS: Final = Items(r"[0-9]+:[0-9]+", "[partitionId]:[brokerId],[partitionId]:[brokerId],...", whole="*")
 
@@ -185,8 +186,6 @@ def _check_together(values: Mapping[str, Value]) -> None:
 
 
 def _check_mirror(values: Mapping[str, Value]) -> None:
-    from ottla.config.mirror_mark import MirrorMark
-
     try:
         MirrorMark.parse(str(values[MIRROR]))
     except ConfigError as error:

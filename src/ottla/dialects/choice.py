@@ -1,7 +1,6 @@
 """Select the wire protocol of each listener. Unused protocols are not imported, to keep startup fast."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from ottla.broker.broker import Broker
 from ottla.config.listeners import JAFKA, JAFKA_HTTP, LITE, Listener
@@ -10,10 +9,12 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Dialect
 from ottla.protocol.connection import ReceiveBuffers
 from ottla.system.random_ids import random_below
-
-if TYPE_CHECKING:
-    from ottla.broker.adapters.jafka_topics import ByteLogs
-    from ottla.dialects.jafka.handlers import JafkaHandlers
+lazy from ottla.broker.adapters.jafka_topics import ByteLogs, JafkaTopics, JafkaTopicSettings
+lazy from ottla.dialects.jafka.handlers import JafkaHandlers
+lazy from ottla.dialects.jafka.http import JafkaHttpDialect
+lazy from ottla.dialects.jafka.password import password_check
+lazy from ottla.dialects.jafka.session import JafkaDialect
+lazy from ottla.dialects.lite.session import LiteDialect
 
 
 class Dialects:
@@ -39,8 +40,6 @@ class Dialects:
         return self._kafka
 
     def _lite(self, listener: Listener) -> Dialect:
-        from ottla.dialects.lite.session import LiteDialect
-
         config = self._broker.config
         return LiteDialect(
             self._broker,
@@ -50,9 +49,6 @@ class Dialects:
         )
 
     def _jafka_at(self, listener: Listener) -> Dialect:
-        from ottla.dialects.jafka.http import JafkaHttpDialect
-        from ottla.dialects.jafka.session import JafkaDialect
-
         if self._jafka is None:
             self._jafka = self._make_jafka()
         max_request_bytes = self._broker.config.listener_integer(listener.name, "socket.request.max.bytes")
@@ -61,10 +57,6 @@ class Dialects:
         return JafkaDialect(self._jafka, max_request_bytes)
 
     def _make_jafka(self) -> JafkaHandlers:
-        from ottla.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
-        from ottla.dialects.jafka.handlers import JafkaHandlers
-        from ottla.dialects.jafka.password import password_check
-
         config = self._broker.config
         return JafkaHandlers(
             JafkaTopics(self._broker, self._jafka_logs(), JafkaTopicSettings.from_config(config)),

@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+
+lazy from cryptography.hazmat.primitives.serialization import Encoding
 
 from ottla.broker.broker import Broker
 from ottla.config.broker_config import BrokerConfig
@@ -10,10 +11,9 @@ from ottla.config.listeners import Listener
 from ottla.dialects.listener import ProtocolListener
 from ottla.web.link import ListenerTarget
 from ottla.web.listening import reachable_host
-
-if TYPE_CHECKING:
-    from ottla.dialects.secure import SecureListeners
-    from ottla.security.tls.server import ServerTls
+lazy from ottla.dialects.secure import SecureListeners
+lazy from ottla.security.sasl.server import checks_signatures
+lazy from ottla.security.tls.server import ServerTls
 
 
 class OwnListeners:
@@ -62,8 +62,6 @@ class OwnListeners:
         return verified or [self._describe(one, ["OAUTHBEARER"]) for one in ordered]
 
     def _verifying_mechanisms(self, listener: Listener) -> list[str]:
-        from ottla.security.sasl.server import checks_signatures
-
         assert self._secure is not None
         return [
             name
@@ -97,7 +95,5 @@ class OwnListeners:
 
 async def current_certificate(tls: ServerTls) -> bytes:
     """Return the certificate in DER, after reloading it if it was renewed."""
-    from cryptography.hazmat.primitives.serialization import Encoding
-
     await asyncio.to_thread(tls.context)
     return tls.certificate.public_bytes(Encoding.DER)

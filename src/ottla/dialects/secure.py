@@ -5,7 +5,6 @@ import logging
 import socket
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from ottla.broker.broker import Broker
 from ottla.broker.security.credentials import MetadataCredentials
@@ -20,10 +19,10 @@ from ottla.engine import Offload
 from ottla.health.health import Problem, ProblemKind
 from ottla.security.sasl.server import load_mechanisms
 from ottla.system.addresses import IPV4_LOOPBACK
-
-if TYPE_CHECKING:
-    from ottla.dialects.tls import TlsDialect
-    from ottla.security.tls.server import ServerTls
+lazy from ottla.dialects.certificate_watch import Audience, CertificateWatch
+lazy from ottla.dialects.tls import TlsDialect
+lazy from ottla.security.tls.server import ServerTls
+lazy from ottla.security.tls.trial import lacks_name
 
 _log = logging.getLogger(__name__)
 
@@ -62,10 +61,6 @@ class SecureListeners:
         return self.sasl[listener.name]
 
     def _with_tls(self, listener: Listener, inner: Dialect) -> TlsDialect:
-        from ottla.dialects.certificate_watch import Audience, CertificateWatch
-        from ottla.dialects.tls import TlsDialect
-        from ottla.security.tls.server import ServerTls
-
         tls = ServerTls(self._broker.config, listener)
         self._broker.metadata.settings.watch(tls.configure)
         health, name = self._broker.health, f"listener {listener.name}"
@@ -94,8 +89,6 @@ class SecureListeners:
 
 def _check_unresolved_host_name(subject: str, tls: ServerTls) -> None:
     """127.0.0.1 replaces a host name that does not resolve, and hides the fault, as many certificates have it."""
-    from ottla.security.tls.trial import lacks_name
-
     host_name = socket.gethostname()
     try:
         is_missing = lacks_name(tls.key_store, host_name)

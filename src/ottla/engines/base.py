@@ -12,12 +12,12 @@ from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.runtime.peers import Peers
 from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog, RetentionGuard
 from ottla.health.health import Health
+lazy from ottla.broker.adapters.jafka_topics import ByteLogs
+lazy from ottla.storage.backup.responder import BackupStatus
+lazy from ottla.storage.cleanup.size_cap import CapUsage
 
 if TYPE_CHECKING:
-    from ottla.broker.adapters.jafka_topics import ByteLogs
     from ottla.cluster.control.plane import ControlPlane
-    from ottla.storage.backup.responder import BackupStatus
-    from ottla.storage.cleanup.size_cap import CapUsage
 
 type StorageOperation = Literal["flush", "commit", "upload"]
 type ObserverFactory = Callable[[StorageOperation], Callable[[float], None]]

@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
-from typing import TYPE_CHECKING
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import ListenerImage
@@ -24,10 +23,8 @@ from ottla.engine import Offload, RetentionGuard
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.records.compression import Codec
-
-if TYPE_CHECKING:
-    from ottla.broker.adapters.jafka_topics import ByteLogs
-    from ottla.storage.remote import CapUsage
+lazy from ottla.broker.adapters.jafka_topics import ByteLogs
+lazy from ottla.storage.remote import CapUsage
 
 _log = logging.getLogger(__name__)
 

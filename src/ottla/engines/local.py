@@ -5,7 +5,7 @@ import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.membership import LocalMembership
@@ -63,10 +63,10 @@ from ottla.storage.manager import LogManager
 from ottla.storage.partitions.registry import directory_paths
 from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
 from ottla.system.random_ids import random_uuid
-
-if TYPE_CHECKING:
-    from ottla.broker.adapters.jafka_topics import ByteLogs
-    from ottla.storage.cleanup.size_cap import CapUsage
+lazy from ottla.broker.adapters.jafka_topics import ByteLogs, take_over
+lazy from ottla.broker.metadata.lost_ids import skip_lost_ids
+lazy from ottla.storage.cleanup.size_cap import CapUsage
+lazy from ottla.storage.fs.read_only import OverlayFileSystem, ReadOnlyFiles
 
 _log = logging.getLogger(__name__)
 
@@ -386,8 +386,6 @@ class LocalEngine:
         return self._durable_progress
 
     def _skip_lost_ids(self, known: MetadataProgress) -> None:
-        from ottla.broker.metadata.lost_ids import skip_lost_ids  # rarely needed
-
         age_ms, restored_ms = 0, None
         if self._is_restored:
             _log.info("this is the first start after a restore: earlier group members and transactions are fenced")
@@ -407,8 +405,6 @@ class LocalEngine:
                 directory.write_checkpoint(checkpoint.name, checkpoint.offsets)
 
     def _adopt_jafka_logs(self, logs: Sequence[TopicPartition]) -> None:
-        from ottla.broker.adapters.jafka_topics import take_over  # rarely needed
-
         try:
             take_over(self._metadata, logs)
         except KafkaError as error:
@@ -451,9 +447,4 @@ def _as_start_error() -> Iterator[None]:
 
 
 def _overlay(clock: Clock) -> FileSystem:
-    from ottla.storage.fs.read_only import (
-        OverlayFileSystem,  # rarely needed
-        ReadOnlyFiles,
-    )
-
     return OverlayFileSystem(ReadOnlyFiles(), clock)

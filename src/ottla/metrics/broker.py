@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from prometheus_client import PROCESS_COLLECTOR
 
@@ -24,10 +24,9 @@ from ottla.metrics.scrape import Family, FormattedSeries, Scrape
 from ottla.metrics.topics import collect_topics
 from ottla.metrics.transactions import TransactionMetrics
 from ottla.metrics.unread import collect_missed
-
-if TYPE_CHECKING:
-    from ottla.cluster.control.plane import ControlPlane
-    from ottla.dialects.secure import SecureListeners
+lazy from ottla.cluster.control.plane import ControlPlane
+lazy from ottla.dialects.secure import SecureListeners
+lazy from ottla.metrics.remote_logs import RemoteLogs
 
 LOOP_PROBE_SECONDS: Final = 0.25
 
@@ -84,8 +83,6 @@ class BrokerMetrics:
         engine.observe_durations(self._observer)
         remote = None
         if server.control is not None:
-            from ottla.metrics.remote_logs import RemoteLogs
-
             remote = RemoteLogs(self._broker, server.control.network)
         self._lag = LagReader(self._broker, remote)
         self._transactions = TransactionMetrics(self._broker)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 from time import monotonic
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
@@ -12,9 +12,7 @@ from ottla.errors import KafkaError
 from ottla.health.lag import partition_lag
 from ottla.model import NO_TIMESTAMP_MS, IsolationLevel, TopicPartition
 from ottla.records.reading import Aborted, RecordReader, split_readable
-
-if TYPE_CHECKING:
-    from ottla.metrics.remote_logs import RemoteLogs
+lazy from ottla.metrics.remote_logs import RemoteLogs
 
 LOOKUP_SECONDS: Final = 3.0
 """After this time a scrape uses only cached timestamps, so that it ends within Prometheus' default timeout."""

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
@@ -11,9 +11,7 @@ from ottla.dialects.listener import ProtocolListener
 from ottla.dialects.request_memory import RequestMemory
 from ottla.metrics.scrape import Family, Scrape
 from ottla.protocol.apis import API
-
-if TYPE_CHECKING:
-    from ottla.dialects.secure import SecureListeners
+lazy from ottla.dialects.secure import SecureListeners
 
 _LISTENER: Final = ("listener",)
 REQUESTS: Final = Family("ottla_requests_total", "Completed requests.", ("api",))

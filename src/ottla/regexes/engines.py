@@ -7,6 +7,9 @@ crate, has wheels for every platform. Both engines are imported on first use, si
 from collections.abc import Callable
 from typing import NamedTuple
 
+lazy import re2
+lazy from pydantic_core import SchemaError, SchemaValidator, core_schema
+
 from ottla.regexes.translation import InvalidPattern, NeedsRe2, translate
 
 
@@ -30,8 +33,6 @@ def compile_regex(pattern: str, max_memory_bytes: int, *, is_whole: bool) -> Com
 
 
 def _compile_with_re2(pattern: str, max_memory_bytes: int, is_whole: bool) -> CompiledPattern:
-    import re2
-
     options = re2.Options()
     options.log_errors = False
     options.never_capture = True
@@ -47,8 +48,6 @@ def _compile_with_re2(pattern: str, max_memory_bytes: int, is_whole: bool) -> Co
 
 
 def _compile_with_rust(pattern: str, max_memory_bytes: int, is_whole: bool) -> CompiledPattern:
-    from pydantic_core import SchemaError, SchemaValidator, core_schema
-
     translated, size = translate(pattern)
     if size > max_memory_bytes // 12:  # RE2 gives a program two thirds of its memory, at 8 bytes an instruction
         raise NeedsRe2("pattern too large")

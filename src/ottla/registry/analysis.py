@@ -15,6 +15,7 @@ from ottla.registry.storage.state import State
 from ottla.schemas.compatibility import check
 from ottla.schemas.model import InvalidSchema, ParsedSchema, Source
 from ottla.schemas.parsing import parse
+lazy from ottla.schemas.protobuf.schema import ProtobufSchema
 
 THREADS: Final = 8
 
@@ -70,8 +71,6 @@ class Analyst:
         source = source_of(state, version)
 
         def serialize() -> str:
-            from ottla.schemas.protobuf.schema import ProtobufSchema  # its libraries are large
-
             schema = parse(source, registered=True)
             assert isinstance(schema, ProtobufSchema)
             return schema.serialized()

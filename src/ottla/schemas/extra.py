@@ -3,6 +3,8 @@
 from importlib.util import find_spec
 from typing import Final
 
+lazy from ottla.system.extras import install_advice
+
 _MODULES: Final = ("avro", "jsonschema", "httpx", "grpc_tools")
 
 
@@ -13,6 +15,4 @@ class MissingExtra(ImportError):
 def require_extra() -> None:
     """Raise `MissingExtra`, whose one line names the install command, unless the extra is installed."""
     if not all(map(find_spec, _MODULES)):
-        from ottla.system.extras import install_advice  # slow to import
-
         raise MissingExtra(f"schemas need further libraries; {install_advice('schemas')}")

@@ -1,6 +1,9 @@
 """Parses a schema of any format. A format's code and libraries are imported on first use."""
 
 from ottla.schemas.model import ParsedSchema, SchemaType, Source
+lazy from ottla.schemas.avro import schema as avro
+lazy from ottla.schemas.json_schema import schema as json_schema
+lazy from ottla.schemas.protobuf import schema as protobuf
 
 
 def parse(source: Source, *, registered: bool = False) -> ParsedSchema:
@@ -10,13 +13,7 @@ def parse(source: Source, *, registered: bool = False) -> ParsedSchema:
     defaults, that do not prevent decoding or comparing.
     """
     if source.type == SchemaType.AVRO:
-        from ottla.schemas.avro import schema as avro
-
         return avro.parse(source, registered=registered)
     if source.type == SchemaType.JSON:
-        from ottla.schemas.json_schema import schema as json_schema
-
         return json_schema.parse(source, registered=registered)
-    from ottla.schemas.protobuf import schema as protobuf
-
     return protobuf.parse(source)

@@ -6,7 +6,10 @@ from dataclasses import dataclass, field
 from enum import Flag, auto
 from typing import Any, Final
 
+lazy from google.protobuf.descriptor_pb2 import FileDescriptorProto
+
 from ottla.schemas.model import InvalidValue, ParsedSchema, SchemaType, Source
+lazy from ottla.schemas.avro.logical import logical_type
 
 
 class Kind(Flag):
@@ -108,8 +111,6 @@ def _branches(type_: Any) -> list[Any]:
 
 
 def _avro_kinds(type_: Any) -> Kind:
-    from ottla.schemas.avro.logical import logical_type  # CSV input uses this module without the extra
-
     def kind(branch: Any) -> Kind:
         if branch.type == "long" and branch.props.get("logicalType") in ("timestamp-nanos", "local-timestamp-nanos"):
             return Kind.NANOSECONDS  # only ever a number, since Python's types cannot hold it
@@ -178,8 +179,6 @@ def _json_types(node: dict[str, Any]) -> Iterator[str]:
 
 
 def _protobuf_shape(serialized: str, message: str | None) -> Shape:
-    from google.protobuf.descriptor_pb2 import FileDescriptorProto
-
     def walk(messages: Iterable[Any], scope: str) -> Iterator[tuple[str, Any]]:
         for each in messages:
             yield scope + each.name, each

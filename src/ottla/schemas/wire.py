@@ -7,6 +7,7 @@ from typing import Final
 from uuid import UUID
 
 from ottla.schemas.model import InvalidValue, Reference, SchemaType
+lazy from ottla.schemas.protobuf.indexes import read_indexes
 
 KEY_HEADER: Final = "__key_schema_id"
 VALUE_HEADER: Final = "__value_schema_id"
@@ -47,8 +48,6 @@ def frame_in_header(
     """Return the key or value for the result of `ParsedSchema.encode`, and the header that names its schema."""
     split = 0
     if schema_type == SchemaType.PROTOBUF:  # its message indexes travel with the GUID
-        from ottla.schemas.protobuf.indexes import read_indexes
-
         split = len(payload) - len(read_indexes(payload)[1])
     return payload[split:], (KEY_HEADER if is_key else VALUE_HEADER, _GUID + UUID(guid).bytes + payload[:split])
 

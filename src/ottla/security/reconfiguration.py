@@ -5,6 +5,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import is_security_setting
 from ottla.config.listeners import Listener
 from ottla.config.values import ConfigError
+lazy from ottla.security.tls.server import check_stores
 
 
 def check_security_changes(current: BrokerConfig, proposed: BrokerConfig) -> None:
@@ -15,8 +16,6 @@ def check_security_changes(current: BrokerConfig, proposed: BrokerConfig) -> Non
             if not name.startswith(FOR_ONE_LISTENER):
                 raise ConfigError(f"{name} of listener {listener.name} cannot be changed without a restart")
         if changed and listener.uses_tls:
-            from ottla.security.tls.server import check_stores
-
             check_stores(proposed, listener)
 
 

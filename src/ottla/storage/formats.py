@@ -1,7 +1,7 @@
 """On-disk formats other than Kafka's, selected per topic by `ottla.format`. Jafka's is the only one."""
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
@@ -19,9 +19,8 @@ from ottla.storage.fs.files import may_exist
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.partitions.moves import LogMoves
-
-if TYPE_CHECKING:
-    from ottla.storage.jafka.manager import JafkaLogs
+lazy from ottla.storage.jafka.log import JafkaLogSettings
+lazy from ottla.storage.jafka.manager import JafkaLogs
 
 
 class LogFormat(RecordLog, Protocol):
@@ -68,9 +67,6 @@ class LogFormats:
     @property
     def jafka(self) -> JafkaLogs:
         if self._jafka is None:
-            from ottla.storage.jafka.log import JafkaLogSettings
-            from ottla.storage.jafka.manager import JafkaLogs
-
             settings = JafkaLogSettings.from_config(self._config)
             self._jafka = JafkaLogs(self._manager, self._loader, self._moves, self._context, settings)
         return self._jafka

@@ -18,7 +18,7 @@ import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
@@ -41,12 +41,10 @@ from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.partitions.location import Ownership, PartitionLocation
 from ottla.storage.scheduler import Scheduler
 from ottla.storage.stocktaking import Stocktaking
-
-if TYPE_CHECKING:
-    from ottla.storage.cleanup.cleaner import Cleaner
-    from ottla.storage.cleanup.retention import RetentionManager, RetentionTarget
-    from ottla.storage.cleanup.size_cap import CapUsage, SizeCap
-    from ottla.storage.scrubber import Scrubber
+lazy from ottla.storage.cleanup.cleaner import Cleaner
+lazy from ottla.storage.cleanup.retention import RetentionManager, RetentionTarget
+lazy from ottla.storage.cleanup.size_cap import CapUsage, SizeCap
+lazy from ottla.storage.scrubber import Scrubber
 
 _log = logging.getLogger(__name__)
 
@@ -229,8 +227,6 @@ class LogMaintenance:
 
     def _retention_manager(self) -> RetentionManager:
         if self._retention is None:
-            from ottla.storage.cleanup.retention import RetentionManager
-
             self._retention = RetentionManager(self, self._context, self._background, self._deletions)
         return self._retention
 
@@ -241,8 +237,6 @@ class LogMaintenance:
 
     def _check_size(self, *, is_startup: bool = False) -> None:
         if self._size_cap is None:
-            from ottla.storage.cleanup.size_cap import SizeCap
-
             self._size_cap = SizeCap(self, self._retention_manager(), self._context, self._background)
         if is_startup:
             self._size_cap.resume_refusals()
@@ -268,8 +262,6 @@ class LogMaintenance:
         if self._cleaner is None:
             if not self.compacted_partitions():
                 return
-            from ottla.storage.cleanup.cleaner import Cleaner
-
             self._cleaner = Cleaner(
                 self, self._context, self._background, self._deletions, self._timers, self._clean_offsets
             )
@@ -281,8 +273,6 @@ class LogMaintenance:
 
     def _scrub(self) -> None:
         if self._scrubber is None:
-            from ottla.storage.scrubber import Scrubber
-
             rate = self._settings.integer(SCRUB_RATE)
             self._scrubber = Scrubber(self._logs, self._context, self._background, self._timers, rate)
         self._scrubber.scrub()
@@ -346,8 +336,6 @@ class LogMaintenance:
         return self._registry.location(partition).directory
 
     def retention_targets(self) -> Iterator[RetentionTarget]:
-        from ottla.storage.cleanup.retention import RetentionTarget
-
         return (
             RetentionTarget(
                 partition,
@@ -370,8 +358,6 @@ class LogMaintenance:
         return [one.directory.partition_path(partition) for partition, one in locations if not one.has_kafka_format]
 
     def corrupt_targets(self) -> list[RetentionTarget]:
-        from ottla.storage.cleanup.retention import RetentionTarget
-
         return [
             RetentionTarget(partition, one.directory.partition_path(partition), one.config, one.log_start_offset, None)
             for partition, one in self._registry.by_partition.items()

@@ -1,6 +1,7 @@
 """Host names and network addresses as text."""
 
 from typing import Final
+lazy from ipaddress import ip_address
 
 IPV4_LOOPBACK: Final = "127.0.0.1"
 IPV6_LOOPBACK: Final = "::1"
@@ -14,8 +15,6 @@ def format_address(host: str, port: int) -> str:
 
 def is_loopback_host(host: str) -> bool:
     """Return whether only this machine can reach a host, without looking up a name."""
-    from ipaddress import ip_address  # slow to import at startup
-
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -28,8 +27,6 @@ def describe_taken_twin(port: int) -> str:
 
 
 def is_ip_address(host: str) -> bool:
-    from ipaddress import ip_address  # rarely needed, so not imported at startup
-
     try:
         ip_address(host)
     except ValueError:

@@ -12,11 +12,12 @@ import socket
 import struct
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
-    from selectors import BaseSelector
+from typing import Final, Protocol
+lazy import asyncio
+lazy import selectors
+lazy import tempfile
+lazy from asyncio import AbstractEventLoop
+lazy from selectors import BaseSelector
 
 if sys.platform == "win32":
     from ottla.system import win32
@@ -213,8 +214,6 @@ def new_selector() -> BaseSelector:
     """Return the best selector for sockets."""
     if sys.platform == "win32":
         return win32.WindowsSelector()
-    import selectors
-
     return selectors.DefaultSelector()
 
 
@@ -226,8 +225,6 @@ def new_event_loop() -> AbstractEventLoop:
     try:
         import uvloop
     except ImportError:
-        import asyncio
-
         return asyncio.SelectorEventLoop(new_selector())
     return uvloop.new_event_loop()
 
@@ -295,8 +292,6 @@ def anonymous_file() -> int:
     """Return the descriptor of a new file without a name, in memory if possible. Raises `OSError`."""
     if hasattr(os, "memfd_create"):
         return int(os.memfd_create("ottla"))
-    import tempfile  # slow to import
-
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())
 

@@ -2,20 +2,19 @@
 
 from typing import TYPE_CHECKING
 
-from ottla.lazy_exports import lazy_exports
 from ottla.tables.errors import RecordMismatch, TableError
+lazy from ottla.tables import topic as _topic
+lazy from ottla.tables.extra import require_extra
 
 if TYPE_CHECKING:
     from ottla.tables.topic import TopicTable, read_topic
 
 __all__ = ["RecordMismatch", "TableError", "TopicTable", "read_topic"]
 
-_get_attribute = lazy_exports(__name__, {"TopicTable": "topic", "read_topic": "topic"})
-
 
 def __getattr__(name: str) -> object:
-    if name in __all__:
-        from ottla.tables.extra import require_extra
-
-        require_extra()
-    return _get_attribute(name)
+    """Without the extra, a lazy import would fail with the name of some library. This says what to install."""
+    if name not in __all__:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    require_extra()
+    return getattr(_topic, name)

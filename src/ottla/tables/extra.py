@@ -3,11 +3,10 @@
 from importlib.util import find_spec
 
 from ottla.schemas.extra import MissingExtra
+lazy from ottla.system.extras import install_advice
 
 
 def require_extra(module: str = "pyarrow") -> None:
     """Raise `MissingExtra`, whose one line names the install command, unless a module of the extra is installed."""
     if find_spec(module) is None:
-        from ottla.system.extras import install_advice  # slow to import
-
         raise MissingExtra(f"tables need {module}; {install_advice('tables')}")

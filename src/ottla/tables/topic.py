@@ -13,6 +13,8 @@ from datetime import datetime
 from typing import Any, Final, Literal, get_args
 
 import pyarrow as pa
+lazy import pandas
+lazy from pyarrow import parquet
 
 from ottla.client.arguments.validation import conform, wrong_type
 from ottla.client.network.cluster_settings import ClusterSettings
@@ -83,8 +85,6 @@ class TopicTable:
 
         A column that has numbers or strings of mixed types holds them as Python's objects.
         """
-        import pandas
-
         table = self._read_all()
         mixed = [path[0] for path in mixed_in(table, self._scan.paths_of(JSON)) if table[path[0]].type == JSON]
         kinds = {field.name: pa.string() if field.type == JSON else field.type for field in table.schema}
@@ -106,8 +106,6 @@ class TopicTable:
         return self._scan.retrying(lambda: self._write(path))
 
     def _write(self, path: str | os.PathLike[str]) -> int:
-        from pyarrow import parquet
-
         scan, schema = self._scan, self._present_schema()
         about = {
             "topic": self.topic,

@@ -1,9 +1,11 @@
 """The connection settings of each client library."""
 
 from typing import Annotated, Any, Final
+lazy import ssl
 
 from ottla.client.arguments.validation import unknown
 from ottla.testing.options import Location
+lazy from ottla.client.config.properties import ClientProperties
 
 _WITH_KEYWORDS: Final = ("aiokafka", "kafka-python")
 LIBRARIES: Final = ("confluent-kafka", "librdkafka", "java", "ottla", *_WITH_KEYWORDS)
@@ -24,8 +26,6 @@ def client_config(library: LibraryName, location: Location) -> dict[str, Any]:
     if library in _WITH_KEYWORDS:
         return {"bootstrap_servers": address, **({} if login is None else _login_keywords(login.librdkafka))}
     if library == "ottla":
-        from ottla.client.config.properties import ClientProperties
-
         properties = client_config("java", location)
         if login is not None:  # the test's file system may be a fake one
             del properties["ssl.truststore.location"]
@@ -44,8 +44,6 @@ def registry_config(url: str, location: Location) -> dict[str, str]:
 
 
 def _login_keywords(login: dict[str, str]) -> dict[str, Any]:
-    import ssl
-
     return {
         "security_protocol": login["security.protocol"],
         "sasl_mechanism": login["sasl.mechanism"],

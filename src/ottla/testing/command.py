@@ -21,6 +21,9 @@ from ottla.testing.client_config import client_config, registry_config
 from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.sweeper import swept_directory
 from ottla.testing.wrapped_command import WrappedCommand
+lazy from ottla.config.broker_config import parse_overrides
+lazy from ottla.server import StartError
+lazy from ottla.testing.service import BrokerService
 
 ADDRESS_VARIABLES: Final = ("OTTLA_BOOTSTRAP", "KAFKA_BOOTSTRAP_SERVERS")
 REGISTRY_VARIABLES: Final = ("OTTLA_REGISTRY", "SCHEMA_REGISTRY_URL")
@@ -82,10 +85,6 @@ def run(
     directly, so a SIGINT or SIGQUIT that is sent to `ottla run` alone is not passed on. If Ctrl-C kills COMMAND,
     `ottla run` cleans up and then dies of SIGINT too, so that a script around it stops.
     """
-    from ottla.config.broker_config import parse_overrides
-    from ottla.server import StartError
-    from ottla.testing.service import BrokerService
-
     for name in variables:
         if not name or "=" in name:
             raise click.BadParameter(f"{name!r} is not a variable name", param_hint="--env")

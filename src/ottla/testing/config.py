@@ -11,6 +11,7 @@ from ottla.config.listeners import MAX_PORT
 from ottla.config.values import ConfigError
 from ottla.testing.addresses import client_listener
 from ottla.testing.options import Login
+lazy from ottla.security.sasl.jaas import format_jaas_config
 
 TYPO_SIMILARITY: Final = 0.8
 REGISTRY_HOSTS: Final = "ottla.registry.allow.hosts"
@@ -81,8 +82,6 @@ def with_plain_login(properties: Mapping[str, str], overridden: Collection[str],
 
     A test that has a JAAS configuration of its own keeps it, because ours would take precedence and hide its users.
     """
-    from ottla.security.sasl.jaas import format_jaas_config
-
     completed = dict(properties)
     if any(name.endswith(("sasl.jaas.config", "ottla.jaas.file")) for name in properties):
         return completed

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from os import urandom
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, Self, cast
+from typing import Annotated, Any, Final, Self, cast
 
 from ottla.client.arguments.forms import HeadersLike
 from ottla.client.arguments.validation import checked_arguments
@@ -32,9 +32,8 @@ from ottla.testing.received import ReceivedRequest
 from ottla.testing.snapshot import Snapshot
 from ottla.testing.waiting import NoPositions, Wait
 from ottla.testing.warn import warn_without_failing
-
-if TYPE_CHECKING:
-    from ottla.testing.service import BrokerService
+lazy from ottla.client.registry.client import note_reset
+lazy from ottla.testing.service import BrokerService
 
 TIMEOUT_SECONDS: Final = 10.0
 POSITION_SECONDS: Final = 2.0
@@ -243,8 +242,6 @@ class EmbeddedBroker:
         files = {str(path): to_bytes(f"files[{path}]", content) for path, content in snapshot.files.items()}
         self._service.restore(files, snapshot.advanced_seconds, snapshot.skews_ms)
         if self._registry_url is not None:
-            from ottla.client.registry.client import note_reset
-
             note_reset(self._registry_url)
 
     def reset(self) -> None:

@@ -4,7 +4,7 @@ import logging
 import threading
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import ExitStack, closing
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.loop import run_steps
@@ -30,9 +30,7 @@ from ottla.testing.server import ControlledServer
 from ottla.testing.time_travel import OffsetClock, TimestampShift
 from ottla.testing.versions.cap import VersionCap
 from ottla.testing.warning_log import WarningLog
-
-if TYPE_CHECKING:
-    from ottla.testing.nodes.node_set import NodeSet
+lazy from ottla.testing.nodes.node_set import NodeSet
 
 
 class _Run(NamedTuple):

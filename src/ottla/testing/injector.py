@@ -1,15 +1,13 @@
 """`FaultInjector`: the faults that a test can inject into its broker."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from ottla.client.arguments.validation import checked_arguments, conform
 from ottla.errors import ERRORS
 from ottla.testing.arguments import MAX_DELAY_SECONDS, DelaySeconds, ErrorLike, NonNegativeInt, PositiveInt
 from ottla.testing.faults.fault import Effect, Fault, RequestFilter
-
-if TYPE_CHECKING:
-    from ottla.testing.service import BrokerService
+lazy from ottla.testing.service import BrokerService
 
 
 class _RemoteFault(Fault):

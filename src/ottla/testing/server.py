@@ -1,7 +1,7 @@
 """The server of a test broker."""
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ottla.broker.runtime.loop import run_steps
 from ottla.config.broker_config import BrokerConfig
@@ -18,9 +18,7 @@ from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.ports import ReservedPorts
 from ottla.testing.time_travel import OffsetClock
 from ottla.testing.versions.cap import VersionCap
-
-if TYPE_CHECKING:
-    from ottla.testing.nodes.node_set import NodeSet
+lazy from ottla.testing.nodes.node_set import NodeSet
 
 DRAIN_SECONDS: Final = 0.2
 QUIET_ITERATIONS: Final = 20
@@ -62,8 +60,6 @@ class ControlledServer(Server):
         if self._cap is not None:
             self._cap.install(self._find_router())
         if self._topology.count > 1:
-            from ottla.testing.nodes.node_set import NodeSet
-
             self.nodes = NodeSet(self, self._topology)
             await self.nodes.open(self._find_router())
         await self._bind_ipv6_loopback()

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.config.values import ConfigError
@@ -31,9 +31,8 @@ from ottla.testing.received import ReceivedRequest
 from ottla.testing.report import describe_errors, format_report
 from ottla.testing.settings import DEFAULT_SETTINGS
 from ottla.testing.snapshot import Files, read_files, replace_files
-
-if TYPE_CHECKING:
-    from ottla.testing.registry import RegistryHost
+lazy from ottla.security.development import create_setup
+lazy from ottla.testing.registry import RegistryHost
 
 _DIRECTORY_SETTINGS: Final = ("log.dirs", "log.dir", "metadata.log.dir")
 
@@ -92,8 +91,6 @@ class BrokerService:
             raise ConfigError("several brokers need a temporary directory; remove the log.dirs setting")
         settings = dict(DEFAULT_SETTINGS)
         if self._options.password is not None:
-            from ottla.security.development import create_setup  # imports cryptography, which is slow
-
             aliases = certificate_aliases(overrides)
             setup = create_setup(scratch / "security", port=0, password=self._options.password, aliases=aliases)
             self._login = Login(setup.client, setup.librdkafka, setup.authority.certificate)
@@ -164,8 +161,6 @@ class BrokerService:
         with self._host.lock:
             if self._registry is None:
                 require_extra()
-                from ottla.testing.registry import RegistryHost
-
                 self._registry = RegistryHost(self._host, port)
             return self._registry.url
 

@@ -6,13 +6,11 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from importlib import import_module
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import asyncio
 
 from ottla.clock import real_monotonic
-
-if TYPE_CHECKING:
-    from ottla.testing.process.parent import ChildProcess
-
+lazy from ottla.testing.process.parent import ChildProcess
 
 POLL_SECONDS: Final = 0.005
 
@@ -80,8 +78,6 @@ def _pause(seconds: float) -> None:
 
 
 async def _wait_readable(descriptor: int) -> None:
-    import asyncio
-
     loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
     try:
         loop.add_reader(descriptor, is_readable.set)

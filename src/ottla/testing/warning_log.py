@@ -5,6 +5,7 @@ from collections import deque
 from typing import Final
 
 from ottla.testing.loop_thread import THREAD_NAME
+lazy from ottla.cli.common.log_format import LogLines
 
 MAX_ENTRIES: Final = 20
 
@@ -18,7 +19,5 @@ class WarningLog(logging.Handler):
         self.lines: deque[str] = deque(maxlen=MAX_ENTRIES)
 
     def emit(self, record: logging.LogRecord) -> None:
-        from ottla.cli.common.log_format import LogLines
-
         if record.threadName != THREAD_NAME or record.thread == self.thread_id:
             self.lines.append(LogLines().format(record))

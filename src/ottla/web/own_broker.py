@@ -8,6 +8,7 @@ from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.system.addresses import format_address
 from ottla.web.link import ListenerTarget
 from ottla.web.logins import MECHANISMS, LoginListener
+lazy from ottla.security.tls.contexts import client_context
 
 
 def login_listener(
@@ -16,8 +17,6 @@ def login_listener(
     """Return settings that reach the broker at its bound address: in a container, the advertised one may not work."""
     context: SSLContext | None = None
     if target.trust is not None:
-        from ottla.security.tls.contexts import client_context
-
         context = client_context(target.trust)
 
     async def resolve(host: str, port: int) -> tuple[str, int]:

@@ -14,6 +14,7 @@ from ottla.system.child_watchdog import CHECK_SECONDS
 from ottla.system.system import new_selector
 from ottla.web.link import BrokerLink
 from ottla.web.listening import TwinnedSocket
+lazy from ottla.web.tls import reloading_context, server_tls
 
 type Serve = Callable[..., Coroutine[Any, Any, None]]
 
@@ -38,8 +39,6 @@ async def fetch_tls_context(link: BrokerLink) -> SSLContext | None:
     key_store = await link.greeting
     if key_store is None:
         return None
-    from ottla.web.tls import reloading_context, server_tls
-
     return reloading_context(server_tls("HTTPS", key_store))
 
 

@@ -27,6 +27,7 @@ from ottla.config.broker_changes import MIN_INSYNC_REPLICAS
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.resource_type import ResourceType
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError, UnknownTopicOrPartition
+lazy from ottla.security.reconfiguration import check_security_changes
 
 _OPERATIONS: Final = frozenset(ConfigOperation)
 
@@ -90,8 +91,6 @@ def _alter(view: MetadataView, alteration: ConfigAlteration, config: BrokerConfi
 def _check_security(
     view: MetadataView, resource: AlteredResource, changes: Mapping[str, str | None], config: BrokerConfig
 ) -> None:
-    from ottla.security.reconfiguration import check_security_changes
-
     dynamic: dict[str, str] = {}
     for name in ("", str(view.node_id)):
         layer = {**view.configs(ResourceType.BROKER, name), **(changes if name == resource.name else {})}

@@ -26,6 +26,7 @@ from ottla.errors import (
     UnsupportedSaslMechanism,
     UnsupportedVersion,
 )
+lazy from ottla.security.sasl.scram import derive_credential
 
 MIN_ITERATIONS: Final = 4096
 MAX_ITERATIONS: Final = 16384
@@ -104,8 +105,6 @@ def _credential(requested: CredentialUpsertion) -> UserScramCredentialRecord:
         raise UnacceptableCredential(f"There may be at most {MAX_ITERATIONS} iterations.")
     if not requested.salted_password:  # Kafka returns UNKNOWN_SERVER_ERROR
         raise UnacceptableCredential("The salted password is empty.")
-    from ottla.security.sasl.scram import derive_credential
-
     mechanism = ScramMechanism(requested.mechanism).name.replace("_", "-")
     credential = derive_credential(mechanism, requested.salted_password, requested.salt, requested.iterations)
     return UserScramCredentialRecord(

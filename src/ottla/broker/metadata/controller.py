@@ -7,7 +7,7 @@ broker, and `cluster.control.controller` those of a cluster.
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from ottla.broker.metadata.auto_create import topic_to_create
 from ottla.broker.metadata.create_topics import (
@@ -46,15 +46,25 @@ from ottla.engine import Ticket
 from ottla.errors import KafkaError
 from ottla.model import METADATA_TOPIC_ID, ZERO_TOPIC_ID, TopicId, TopicPartition, format_uuid
 from ottla.protocol.primitives import DecodeError
-
-if TYPE_CHECKING:
-    from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
-    from ottla.broker.metadata.change_mirrors import MirrorChange
-    from ottla.broker.metadata.create_partitions import CreatePartitionsResults, GrownTopic
-    from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference
-    from ottla.broker.metadata.reassign_partitions import ReassignmentResults, RequestedReassignment
-    from ottla.config.describe import DescribedSetting
-
+lazy from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration, decide_alter_configs
+lazy from ottla.broker.metadata.assign_directory import decide_assign_directory
+lazy from ottla.broker.metadata.change_mirrors import MirrorChange, decide_mirror_changes
+lazy from ottla.broker.metadata.copied_access import decide_copied_access
+lazy from ottla.broker.metadata.create_partitions import CreatePartitionsResults, GrownTopic, decide_create_partitions
+lazy from ottla.broker.metadata.delete_topics import (
+    DeletedTopic,
+    TopicReference,
+    decide_delete_topics,
+    decide_each,
+    deduplicate,
+    find_topic,
+)
+lazy from ottla.broker.metadata.reassign_partitions import (
+    ReassignmentResults,
+    RequestedReassignment,
+    decide_reassignments,
+)
+lazy from ottla.config.describe import DescribedSetting, describe_new_topic
 
 MANY_PARTITIONS: Final = 128
 """A CreateTopics with more partitions plus topics is split, because creating their directories is slow."""
@@ -256,8 +266,6 @@ class MetadataController(ABC):
 
     def describe_topic_configs(self, overrides: Mapping[str, str]) -> list[DescribedSetting]:
         """Return the configs, with their sources, of a new topic with these overrides."""
-        from ottla.config.describe import describe_new_topic
-
         return describe_new_topic(self.settings.layers, overrides)
 
     def delete_topics_in_steps(self, references: Sequence[TopicReference]) -> Steps[Committed[list[DeletedTopic]]]:
@@ -265,8 +273,6 @@ class MetadataController(ABC):
 
         Errors after the first batch are reported per topic. The ticket is that of the last batch.
         """
-        from ottla.broker.metadata.delete_topics import DeletedTopic, decide_delete_topics, decide_each, deduplicate
-
         if len(references) <= self._deletions_in_batch(references[:DELETIONS_PER_BATCH]):
             return (yield from self.change(partial(decide_delete_topics, self._state, references)))
         requested = yield from deduplicate(self._state, references)
@@ -288,8 +294,6 @@ class MetadataController(ABC):
 
     def _deletions_in_batch(self, references: Sequence[TopicReference]) -> int:
         """Return how many of the first topics to delete together."""
-        from ottla.broker.metadata.delete_topics import find_topic
-
         partitions = 0
         for count, reference in enumerate(references, 1):
             topic = find_topic(self._state, reference)
@@ -302,8 +306,6 @@ class MetadataController(ABC):
         self, topics: Sequence[GrownTopic], *, validate_only: bool = False
     ) -> Steps[Committed[CreatePartitionsResults]]:
         """Add partitions to topics. Raises `PolicyViolation` if the request has too many."""
-        from ottla.broker.metadata.create_partitions import decide_create_partitions
-
         decide = partial(
             decide_create_partitions,
             self._state,
@@ -317,8 +319,6 @@ class MetadataController(ABC):
         self, alterations: Sequence[ConfigAlteration], *, validate_only: bool = False
     ) -> Steps[Committed[AlterConfigsResults]]:
         """Change settings of topics, brokers, groups and client metrics."""
-        from ottla.broker.metadata.alter_configs import decide_alter_configs
-
         return self.change(
             lambda: decide_alter_configs(self._state, alterations, self.settings.values), validate_only=validate_only
         )
@@ -327,8 +327,6 @@ class MetadataController(ABC):
         self, reassignments: Sequence[RequestedReassignment], *, allow_replication_factor_change: bool
     ) -> Steps[Committed[ReassignmentResults]]:
         """Change partitions' replicas."""
-        from ottla.broker.metadata.reassign_partitions import decide_reassignments
-
         decide = partial(
             decide_reassignments,
             self._state,
@@ -340,8 +338,6 @@ class MetadataController(ABC):
 
     def change_mirrors(self, changes: Sequence[MirrorChange]) -> Steps[Committed[list[str]]]:
         """Change the marks and partition counts of mirrored topics, and return their names."""
-        from ottla.broker.metadata.change_mirrors import decide_mirror_changes
-
         decide = partial(
             decide_mirror_changes,
             self._state,
@@ -362,8 +358,6 @@ class MetadataController(ABC):
 
     def note_copied_access(self, added: Sequence[int], removed: Sequence[int]) -> Steps[Committed[None]]:
         """Change the record of the ACLs and quotas that a mirror's copier has made."""
-        from ottla.broker.metadata.copied_access import decide_copied_access
-
         return self.change(partial(decide_copied_access, added, removed))
 
     def next_producer_id(self) -> Steps[Committed[int]]:
@@ -407,8 +401,6 @@ class MetadataController(ABC):
 
     def assign_directory(self, partition: TopicPartition, directory_id: bytes) -> Committed[None]:
         """Record that a log moved to another log directory. Raises `KafkaStorageError`."""
-        from ottla.broker.metadata.assign_directory import decide_assign_directory
-
         return self.commit(decide_assign_directory(self._state, partition, directory_id))
 
     def commit[ResultT](self, decision: Decision[ResultT]) -> Committed[ResultT]:

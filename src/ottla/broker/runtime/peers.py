@@ -6,14 +6,12 @@ a timeout (`Promise`, `ShardLog.wait`), and receivers are idempotent and fence b
 """
 
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from ottla.errors import KafkaError
 from ottla.model import ProducerIdentity, TopicId, TopicPartition, TxnMarker
-
-if TYPE_CHECKING:
-    from ottla.broker.runtime.empty_offsets import EmptyOffsets
-    from ottla.broker.runtime.share_state import ShareState, StateCall
+lazy from ottla.broker.runtime.empty_offsets import EmptyOffsets
+lazy from ottla.broker.runtime.share_state import ShareState, StateCall
 
 PEER_TIMEOUT_MS: Final = 10_000
 """How long a caller waits before it treats a call as lost; well below the clients' request timeout."""

@@ -6,6 +6,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
+lazy from pathlib import Path
 
 from ottla.acls import EVERYONE, Resource, parse_super_users
 from ottla.broker.metadata.controller import MetadataController
@@ -17,6 +18,7 @@ from ottla.config.effects import ignored_settings
 from ottla.config.listeners import SECURITY_PROTOCOLS
 from ottla.model import METADATA_TOPIC
 from ottla.system.system import IS_WINDOWS
+lazy from ottla.security.acl_checks import principal_problem
 
 _ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 _STATIC_ONLY: Final = ("listeners", "listener.security.protocol.map", "principal.builder.class")
@@ -52,8 +54,6 @@ def configured_findings(config: BrokerConfig) -> Iterator[str]:
         if listener.name in SECURITY_PROTOCOLS and listener.name not in ("PLAINTEXT", listener.security_protocol):
             yield f"listener.security.protocol.map: listener {listener.name} uses {listener.security_protocol}"
     for principal in sorted(parse_super_users(config.text("super.users") or "")):
-        from ottla.security.acl_checks import principal_problem
-
         if principal == EVERYONE or principal.count("User:") > 1:
             yield f"super.users: {principal!r} matches no user; write User:NAME;User:OTHER"
         elif problem := principal_problem(principal):
@@ -73,8 +73,6 @@ def _user_findings(view: MetadataView, config: BrokerConfig) -> Iterator[str]:
         yield "the stored SCRAM users are not used, because none of the listeners has SASL"
     if IS_WINDOWS:  # which has no such modes
         return
-    from pathlib import Path  # slow to import at startup
-
     for directory in filter(None, (config.text("metadata.log.dir"), *config.log_dirs)):
         path = Path(directory, f"{METADATA_TOPIC}-0").absolute()
         with suppress(OSError):

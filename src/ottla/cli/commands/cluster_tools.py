@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -21,11 +21,20 @@ from ottla.cli.common.output import (
     warn,
 )
 from ottla.cli.common.progress import transfer_progress
-
-if TYPE_CHECKING:
-    from ottla.cluster.tools.migration import Migrated
-    from ottla.cluster.tools.salvage import Loss
-    from ottla.cluster.tools.store_move import Moved
+lazy from ottla.cli.serve.config import stored_node_id
+lazy from ottla.cluster.data.orphans import REPRIEVE
+lazy from ottla.cluster.database.failover import find_missing_standby
+lazy from ottla.cluster.tools import recovery, removal, store_move
+lazy from ottla.cluster.tools.check import check_cluster
+lazy from ottla.cluster.tools.exporter import export_cluster
+lazy from ottla.cluster.tools.health import read_health
+lazy from ottla.cluster.tools.importer import import_cluster
+lazy from ottla.cluster.tools.migration import Migrated
+lazy from ottla.cluster.tools.salvage import Loss
+lazy from ottla.cluster.tools.store_move import Moved
+lazy from ottla.config.broker_config import BrokerConfig
+lazy from ottla.engines.stopped_broker import open_stopped_broker
+lazy from ottla.storage.logdir.directory import META_PROPERTIES
 
 _SOURCE_SETTINGS: Final = ("metadata.log.dir", "num.recovery.threads.per.data.dir", "producer.id.expiration.ms")
 
@@ -39,8 +48,6 @@ async def health(settings: Mapping[str, str], as_json: bool) -> int:
     Waits for each broker's next report. Exits with 1 if a partition has no live leader, if a broker advertises a wrong
     port or another broker's address, or if a broker reports a problem or does not report.
     """
-    from ottla.cluster.tools.health import read_health
-
     async with existing_cluster(settings) as services:
         found = await read_health(services)
     if as_json:
@@ -75,9 +82,6 @@ async def check(settings: Mapping[str, str], is_deep: bool, as_json: bool) -> in
 
     Finds gaps in logs and missing or truncated objects, and then exits with 1. Brokers may keep running.
     """
-    from ottla.cluster.database.failover import find_missing_standby
-    from ottla.cluster.tools.check import check_cluster
-
     async with existing_cluster(settings) as services:
         if problem := await find_missing_standby(services.database, services.database.session()):
             say(f"this may be a former primary: {problem}")
@@ -105,12 +109,6 @@ async def import_(settings: Mapping[str, str], directories: tuple[str, ...], con
 
     The directories, Ottla's or Kafka's, are not modified. Run the command again to resume an interrupted import.
     """
-    from ottla.cli.serve.config import stored_node_id
-    from ottla.cluster.tools.importer import import_cluster
-    from ottla.config.broker_config import BrokerConfig
-    from ottla.engines.stopped_broker import open_stopped_broker
-    from ottla.storage.logdir.directory import META_PROPERTIES
-
     paths = ",".join(directories)
     properties = {name: settings[name] for name in _SOURCE_SETTINGS if name in settings}
     config = BrokerConfig.from_properties(properties | {"log.dirs": paths, "node.id": stored_node_id(paths)})
@@ -137,8 +135,6 @@ async def export(settings: Mapping[str, str], directory: str, node_id: int, as_j
 
     The cluster keeps its data. Run the command again to resume an interrupted export.
     """
-    from ottla.cluster.tools.exporter import export_cluster
-
     async with existing_cluster(settings) as services:
         with transfer_progress() as start_progress:
             result = await export_cluster(services, directory, node_id, start_progress, settings=settings)
@@ -156,8 +152,6 @@ async def accept_loss(settings: Mapping[str, str], is_confirmed: bool, is_deep: 
     Fences all brokers, makes this database the store's owner, keeps every intact record and lists the rest. Refuses
     while brokers use the store with another database.
     """
-    from ottla.cluster.data.orphans import REPRIEVE
-    from ottla.cluster.tools import recovery
 
     def show(loss: Loss) -> None:
         text = f"{loss.partition}: offsets {loss.first_offset} to {loss.last_offset} {loss.effect}"
@@ -189,8 +183,6 @@ async def remove_broker(settings: Mapping[str, str], node_id: int, as_json: bool
 
     Other brokers replace it in the replica lists. No records move, and starting it again adds it again.
     """
-    from ottla.cluster.tools import removal
-
     async with existing_cluster(settings) as services:
         remaining = await removal.remove_broker(services, node_id)
     if as_json:
@@ -210,8 +202,6 @@ async def move_store(settings: Mapping[str, str], target: str, as_json: bool) ->
     TARGET is the new value of ottla.cluster.store: `database`, or the URL of an object store. The settings name the
     current store. Run the command again to resume an interrupted move.
     """
-    from ottla.cluster.tools import store_move
-
     async with existing_cluster(settings) as services:
         with transfer_progress() as start_progress:
             result = await store_move.move_store(services, target, start_progress)

@@ -8,7 +8,7 @@ import base64
 import os
 import sys
 from collections.abc import AsyncIterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -46,9 +46,11 @@ from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornT
 from ottla.errors import UnknownTopicOrPartition
 from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition
-
-if TYPE_CHECKING:
-    from ottla.client.consumer.consumer import Consumer
+lazy from ottla.cli.commands.produce.input_record import InputRecord, InputRun
+lazy from ottla.cli.commands.produce.sending import TopicSender
+lazy from ottla.cli.common.client_config import client_properties
+lazy from ottla.cli.common.open_transactions import check_unblocked, lasting_transactions
+lazy from ottla.client.consumer.consumer import Consumer
 
 BATCH_COUNT: Final = 1000
 POLL_MS: Final = 200
@@ -188,8 +190,6 @@ def verify(file: str, as_json: bool) -> None:
 @bootstrap_option
 def import_(file: str, topic: str, partition: int, start_offset: int, acks: str, as_json: bool, bootstrap: str) -> None:
     """Send the values in FILE to a partition of TOPIC, in order."""
-    from ottla.cli.commands.produce.input_record import InputRecord, InputRun
-    from ottla.cli.commands.produce.sending import TopicSender  # the file commands need no client
 
     async def input_records() -> AsyncIterator[list[InputRun]]:
         records: list[InputRecord] = []
@@ -239,9 +239,6 @@ def export(topic: str, file: str, partition: int, start_offset: int, as_json: bo
     continue from the end of FILE.
     """
 
-    from ottla.cli.common.client_config import client_properties
-    from ottla.client.consumer.consumer import Consumer
-
     async def work() -> int:
         fetch = client_properties().fetch_settings()
         consumer = Consumer(bootstrap, settings=fetch, auto_offset_reset="none", cluster=cluster_settings())
@@ -262,8 +259,6 @@ def export(topic: str, file: str, partition: int, start_offset: int, as_json: bo
 
 
 async def _export(consumer: Consumer, partition: TopicPartition, start_offset: int, log: CommitLog) -> int:
-    from ottla.cli.common.open_transactions import check_unblocked, lasting_transactions
-
     await consumer.assign([partition])
     check_unblocked(await lasting_transactions(consumer))  # first, because a second run would append duplicates
     beginning = (await consumer.beginning_offsets([partition]))[partition]

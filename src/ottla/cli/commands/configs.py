@@ -47,6 +47,8 @@ from ottla.config.effects import (
 from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import Refusal, doubt
+lazy from ottla.cli.commands.config_help import explained
+lazy from ottla.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER
 
 ALL_BROKERS: Final = "default"
 """The resource name for cluster-wide broker defaults."""
@@ -188,8 +190,6 @@ def explain(patterns: tuple[str, ...], as_json: bool) -> None:
     """Describe settings: purpose, type, default and scope. KEYs may contain *. Needs no cluster."""
 
     async def work() -> int:
-        from ottla.cli.commands.config_help import explained
-
         rows = [row for pattern in patterns for row in explained(pattern)]
         if as_json:
             print_json([row._asdict() for row in rows])
@@ -256,8 +256,6 @@ async def _warn_of_ignored_cap(admin: Admin, changes: Mapping[str, str | None]) 
     caps = {name for name in (SINGLE_CAP, CLUSTER_CAP) if changes.get(name) not in (None, "-1")}
     if not caps:
         return
-    from ottla.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER
-
     with suppress(KafkaError, Refused):  # the change was made, and the user may not be allowed to read settings
         for broker in (await admin.describe_cluster()).brokers[:1]:
             store = (await describe(admin, ConfigResource.broker(broker.node_id), [STORE])).get(STORE)

@@ -20,6 +20,8 @@ from ottla.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSe
 from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.web.listening import CannotListen, listen, url_of
 from ottla.web.logins import MECHANISMS
+lazy from ottla.console.app import Console
+lazy from ottla.web.http_server import serve_http
 
 
 @click.command(
@@ -139,9 +141,6 @@ def _registry_target(*, has_logins: bool, passes_login: bool) -> RegistryTarget 
 
 
 async def _serve(settings: ConsoleSettings, listener: socket.socket, context: ssl.SSLContext | None) -> None:
-    from ottla.console.app import Console
-    from ottla.web.http_server import serve_http
-
     async with aclosing(Console(settings)) as app:
         query = "" if settings.token is None else f"/?token={settings.token}"
         print(f"ottla console on {url_of(listener, uses_tls=context is not None)}{query}", flush=True)

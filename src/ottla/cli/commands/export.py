@@ -1,7 +1,7 @@
 """`ottla export`: write a range of a topic to a Parquet file, a CSV file or a workbook."""
 
 import os
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
 import click
 
@@ -10,9 +10,12 @@ from ottla.cli.common.output import DONE, Refused, count_text, print_json, run_b
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.common.tables import Topics, require_tables, table_errors, table_options
 from ottla.system.whole_files import replacing
-
-if TYPE_CHECKING:
-    from ottla.tables.scan import TopicScan
+lazy from ottla.cli.common.rows import report_guarded
+lazy from ottla.search.spreadsheets import FormulaGuard
+lazy from ottla.tables.csv_text import csv_bytes, csv_header, csv_lines
+lazy from ottla.tables.scan import TopicScan
+lazy from ottla.tables.topic import TopicTable
+lazy from ottla.tables.workbook import write_workbook
 
 _FORMATS: Final = ("parquet", "csv", "xlsx")
 _OTHER_FORMATS: Final = frozenset(
@@ -94,16 +97,10 @@ def _write(scan: TopicScan, path: str, kind: str, *, is_exact: bool) -> int:
         return scan.retrying(lambda: _write_csv(scan, path, is_exact=is_exact))
     if kind == "xlsx":
         return scan.retrying(lambda: _write_workbook(scan, path))
-    from ottla.tables.topic import TopicTable
-
     return TopicTable(scan, lambda problem: warn(f"{problem} (see --type)")).to_parquet(path)
 
 
 def _write_csv(scan: TopicScan, path: str, *, is_exact: bool) -> int:
-    from ottla.cli.common.rows import report_guarded
-    from ottla.search.spreadsheets import FormulaGuard
-    from ottla.tables.csv_text import csv_bytes, csv_header, csv_lines
-
     guard, rows = None if is_exact else FormulaGuard(), 0
     with replacing(path) as file:
         file.write(csv_bytes(csv_header(scan.schema.names, guard)))
@@ -116,7 +113,5 @@ def _write_csv(scan: TopicScan, path: str, *, is_exact: bool) -> int:
 
 def _write_workbook(scan: TopicScan, path: str) -> int:
     require_tables("xlsxwriter")
-    from ottla.tables.workbook import write_workbook
-
     with replacing(path) as file:
         return write_workbook(file, scan.schema, scan.batches())

@@ -20,6 +20,9 @@ from ottla.errors import KafkaError
 from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.web.listening import CannotListen, listen, url_of
 from ottla.web.logins import MECHANISMS, LoginListener
+lazy from ottla.registry.app import CLIENT_DEFAULTS, Registry
+lazy from ottla.registry.errors import ApiError, UnsuitableTopic
+lazy from ottla.registry.storage.kafka_topic import KafkaTopic
 
 
 @click.command(epilog=examples("ottla registry", "ottla registry --listen 0.0.0.0:8081 --allow-anonymous"))
@@ -54,8 +57,6 @@ def registry(
     async def work() -> int:
         try:
             require_extra()
-            from ottla.registry.app import CLIENT_DEFAULTS
-
             admin = Admin(bootstrap, cluster=client_properties().cluster_settings(CLIENT_DEFAULTS))
             logins = _login_listeners(bootstrap, admin, login)
             if not logins and login is None and not allow_anonymous and has_client_certificate():
@@ -108,10 +109,6 @@ async def _serve(
     listener: socket.socket,
     context: ssl.SSLContext | None,
 ) -> None:
-    from ottla.registry.app import Registry
-    from ottla.registry.errors import ApiError, UnsuitableTopic
-    from ottla.registry.storage.kafka_topic import KafkaTopic
-
     async with aclosing(Registry(KafkaTopic(admin), logins, hosts)) as app:
         try:
             await app.store.catch_up()

@@ -7,6 +7,7 @@ from ottla.inputs.doubts import doubt
 from ottla.inputs.wording import some
 from ottla.schemas.compatibility import Level
 from ottla.schemas.model import InvalidSchema, SchemaType
+lazy from ottla.schemas.avro.units import changed_units
 
 
 async def check_units(registry: RegistryClient, subject: str, schema: Schema, version: int | str = LATEST) -> None:
@@ -17,8 +18,6 @@ async def check_units(registry: RegistryClient, subject: str, schema: Schema, ve
     """
     if schema.type is not SchemaType.AVRO:
         return
-    from ottla.schemas.avro.units import changed_units  # `--help` must work without the extra `schemas`
-
     try:
         previous = await registry.version(subject, version)
         old, new = [await registry.parse(each, subject=subject) for each in (previous.schema, schema)]

@@ -7,6 +7,7 @@ import click
 
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import print_json, print_line, say
+lazy from ottla.security.development import create_setup
 
 
 @click.group()
@@ -37,8 +38,6 @@ def init(directory: Path, hosts: tuple[str, ...], port: int, as_json: bool) -> N
 
     Existing files are never overwritten.
     """
-    from ottla.security.development import create_setup
-
     try:
         setup = create_setup(directory, hosts, port)
     except ValueError as error:

@@ -6,13 +6,21 @@ import shutil
 from collections.abc import Sequence
 from contextvars import copy_context
 from typing import NoReturn
+lazy from concurrent.futures import ThreadPoolExecutor, wait
+lazy from tempfile import TemporaryDirectory
 
 import click
+lazy import pyarrow as pa
 
 from ottla.cli.common.options import examples
 from ottla.cli.common.output import DONE, run_blocking
 from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.cli.common.tables import Topics, require_tables, table_errors, table_options
+lazy from ottla.cli.common.rows import Batches, print_csv, print_json_lines, print_rows, report_guarded
+lazy from ottla.search.spreadsheets import FormulaGuard
+lazy from ottla.tables.queries import sql as engine
+lazy from ottla.tables.queries.statements import tokens_of
+lazy from ottla.tables.ranges import show_progress
 
 
 @click.command(
@@ -46,23 +54,11 @@ def sql(
     in double quotes. The options apply to all topics in the query. Limit the read with --from and --until, because
     WHERE reads the whole range. SHOW TABLES lists the topics. Needs the `tables` extra.
     """
-    from concurrent.futures import ThreadPoolExecutor, wait
-    from tempfile import TemporaryDirectory
-
-    import pyarrow as pa
-
-    from ottla.cli.common.rows import Batches, print_csv, print_json_lines, print_rows, report_guarded
-    from ottla.search.spreadsheets import FormulaGuard
-
     if as_json and (as_csv or spreadsheet):
         raise click.UsageError(f"--json and {'--csv' if as_csv else '--spreadsheet'} are mutually exclusive")
     require_tables("duckdb")
 
     def answer() -> int:
-        from ottla.tables.queries import sql as engine
-        from ottla.tables.queries.statements import tokens_of
-        from ottla.tables.ranges import show_progress
-
         # DuckDB knows only the topics that a query names.
         if [token for token in tokens_of(query) if token not in ("all", ";")] == ["show", "tables"]:
             show(["name"], [[pa.array(topics.names(), pa.string())]])

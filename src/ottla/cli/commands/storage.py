@@ -30,6 +30,8 @@ from ottla.storage.tools.ownership import give_to_owner, keeping_owner
 from ottla.storage.tools.repair import partition_of, repair_partition
 from ottla.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.storage.tools.verify import verify_partition
+lazy from ottla.engines.expected_logs import read_expected_logs
+lazy from ottla.engines.lost_topics import find_lost_topics, find_outdated
 
 _IN_USE_HINT = "stop the broker first"
 
@@ -204,8 +206,6 @@ class _Journals(NamedTuple):
 
 def _replay_journals(filesystem: FileSystem, directory: Path) -> _Journals:
     """Replay the journal and then the `.unapplied` files, among which it is now if it was stale."""
-    from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
-
     log_directory, found = LocalLogDirectory(filesystem, str(directory)), _Journals([], [], {})
     if not filesystem.exists(f"{directory}/{JOURNAL}") and not unapplied_names(filesystem, str(directory)):
         return found
@@ -234,8 +234,6 @@ def _replay_journals(filesystem: FileSystem, directory: Path) -> _Journals:
 
 def _check_metadata(filesystem: FileSystem, directory: Path, path: str, *, may_cut: bool) -> list[Finding]:
     """Return the topics that repairing the metadata log loses. Raises `KafkaStorageError` if it must not be cut."""
-    from ottla.engines.lost_topics import find_lost_topics  # imports much of the broker
-
     plan = plan_metadata_repair(filesystem, path)
     if plan.cause is None:
         return []
@@ -253,9 +251,6 @@ def _check_metadata(filesystem: FileSystem, directory: Path, path: str, *, may_c
 
 
 def _find_missing(filesystem: FileSystem, directory: Path) -> list[Missing]:
-    from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
-    from ottla.engines.lost_topics import find_outdated
-
     expected = read_expected_logs(filesystem, str(directory))
     if expected is None and filesystem.exists(f"{directory}/{METADATA_TOPIC}-0"):
         say(f"{directory} has no readable cluster metadata, so missing partitions may go unnoticed")

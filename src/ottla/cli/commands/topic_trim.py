@@ -24,6 +24,7 @@ from ottla.client.requests.positions import TRIM, Anchor, check_one_offset, reso
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
+lazy from ottla.search.fetching import log_ranges
 
 
 @click.command(
@@ -57,8 +58,6 @@ def trim(
     position = position_of(before, TRIM, "--before")
 
     async def work() -> int:
-        from ottla.search.fetching import log_ranges  # it would slow down all of `topics`
-
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             topic = await admin.describe_topic(name)
             count = len(topic.partitions)

@@ -22,6 +22,7 @@ from ottla.client.network.metadata import parse_bootstrap
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError
 from ottla.inputs.doubts import Refusal
+lazy from ottla.client.config.property_rules import CLIENT_CERTIFICATES
 
 _SOURCES: Final = "ottla.property_sources"
 _REPORTED_BY_COMMANDS: Final = ("ottla.client.config.properties", "ottla.client.producer.router")
@@ -141,7 +142,5 @@ def client_logging(*, is_verbose: bool) -> Iterator[None]:
 
 def has_client_certificate() -> bool:
     """Return whether the running command logs in to its cluster with a certificate."""
-    from ottla.client.config.property_rules import CLIENT_CERTIFICATES
-
     properties = client_properties()
     return properties.get("security.protocol", "").endswith("SSL") and any(map(properties.get, CLIENT_CERTIFICATES))

@@ -5,14 +5,22 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager, closing
 from functools import wraps
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from ottla.cli.common.output import FAILED, UNREACHABLE, Refused, run, say_error
-
-if TYPE_CHECKING:
-    from ottla.cluster.services import Services
+lazy from ottla.broker.metadata.refusal import MetadataRefused
+lazy from ottla.cluster.database.failover import naming_missing_standby
+lazy from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
+lazy from ottla.cluster.errors import ClusterError, ServiceError
+lazy from ottla.cluster.services import Services, open_services
+lazy from ottla.cluster.store_owner import rule_out_former_primary, rule_out_stale_promotion
+lazy from ottla.config.broker_config import environment_properties, parse_overrides
+lazy from ottla.config.properties import read_properties
+lazy from ottla.config.providers import resolve_placeholders
+lazy from ottla.engines.base import StartError
+lazy from ottla.system.extras import install_advice
 
 DATABASE: Final = "ottla.cluster.database"
 STORE: Final = "ottla.cluster.store"
@@ -22,14 +30,8 @@ def with_broker_settings(command: Callable[..., Coroutine[Any, Any, int]]) -> Ca
     """Add --properties and -o, and run the command with the resulting broker `settings`."""
 
     async def work(properties: str | None, overrides: tuple[str, ...], **arguments: Any) -> int:
-        from ottla.broker.metadata.refusal import MetadataRefused
-        from ottla.cluster.errors import ClusterError, ServiceError
-        from ottla.engines.base import StartError
-
         settings = _read_settings(properties, overrides)
         if not all(map(find_spec, ("asyncpg", "obstore"))):
-            from ottla.system.extras import install_advice
-
             raise Refused(f"this command needs asyncpg and obstore; {install_advice('cluster')}")
         try:
             return await command(settings=settings, **arguments)
@@ -47,10 +49,6 @@ def with_broker_settings(command: Callable[..., Coroutine[Any, Any, int]]) -> Ca
 
 
 def _read_settings(path: str | None, overrides: tuple[str, ...]) -> dict[str, str]:
-    from ottla.config.broker_config import environment_properties, parse_overrides
-    from ottla.config.properties import read_properties
-    from ottla.config.providers import resolve_placeholders
-
     merged = {**environment_properties(os.environ), **(read_properties(path) if path else {})}
     settings = {name: value.strip() for name, value in (merged | parse_overrides(overrides)).items()}
     if settings.get("config.providers"):
@@ -65,11 +63,6 @@ def _read_settings(path: str | None, overrides: tuple[str, ...]) -> dict[str, st
 @asynccontextmanager
 async def existing_cluster(settings: Mapping[str, str]) -> AsyncIterator[Services]:
     """Connect to a cluster without creating one. Raises `ClusterError`."""
-    from ottla.cluster.database.failover import naming_missing_standby
-    from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
-    from ottla.cluster.services import open_services
-    from ottla.cluster.store_owner import rule_out_former_primary, rule_out_stale_promotion
-
     services = await open_services(settings[DATABASE], settings[STORE], create_as=None)
     with closing(services.database):
         with closing(services.database.session()) as session:

@@ -10,6 +10,7 @@ import click
 from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.output import warn
 from ottla.web.listening import clear_text_warning, is_loopback
+lazy from ottla.web.tls import reloading_context, server_tls
 
 _FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
 
@@ -30,8 +31,6 @@ def tls_context(certificate: Path | None, key: Path | None) -> ssl.SSLContext | 
         if key is not None:
             raise click.UsageError("--tls-key needs --tls-cert")
         return None
-    from ottla.web.tls import reloading_context, server_tls
-
     store = {"ssl.keystore.location": str(certificate)}
     if key is not None:
         store = {"ssl.certificate.location": str(certificate), "ssl.key.location": str(key)}

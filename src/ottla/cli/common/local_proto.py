@@ -13,6 +13,9 @@ from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.schemas.limits import MAX_REFERENCE_DEPTH
 from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType, Source
 from ottla.schemas.parsing import parse
+lazy from ottla.schemas.protobuf.built_in import built_in_texts
+lazy from ottla.schemas.protobuf.outline import outline
+lazy from ottla.schemas.protobuf.schema import ProtobufSchema
 
 
 class LocalMessage:
@@ -24,8 +27,6 @@ class LocalMessage:
     """
 
     def __init__(self, file: str, source: Source, parsed: ParsedSchema, message: str | None) -> None:
-        from ottla.schemas.protobuf.schema import ProtobufSchema
-
         assert isinstance(parsed, ProtobufSchema)
         self.file, self.source, self.parsed = Path(file).name, source, parsed
         self.descriptor = parsed.descriptor(message)
@@ -65,9 +66,6 @@ def load_messages(options: ProtoOptions) -> dict[str, LocalMessage]:
 
 def _read_source(file: str, directories: Sequence[Path], known: dict[str, Source], depth: int) -> Source:
     """Read a file with all that it imports. As for protoc, an import is relative to one of the `directories`."""
-    from ottla.schemas.protobuf.built_in import built_in_texts
-    from ottla.schemas.protobuf.outline import outline
-
     if depth > MAX_REFERENCE_DEPTH:
         raise Refused(f"{file}: the imports form a cycle, or are nested more than {MAX_REFERENCE_DEPTH} deep")
     text = read_schema(file, "protobuf").text

@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 import click
 
@@ -14,11 +14,14 @@ from ottla.clock import SystemClock
 from ottla.config.redaction import without_value
 from ottla.inputs import times
 from ottla.inputs.doubts import Doubt, Doubts, Refusal, doubt, one_value_each
-
-if TYPE_CHECKING:
-    from ottla.client.network.cluster_settings import ClusterSettings
-    from ottla.client.producer.producer import ProducerSettings
-    from ottla.client.requests.positions import Position, Use
+lazy from ottla.cli.common.client_config import client_logging, client_properties, load_properties
+lazy from ottla.cli.common.output import warn
+lazy from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
+lazy from ottla.client.network.connection_settings import ConnectionSettings
+lazy from ottla.client.network.metadata import parse_bootstrap
+lazy from ottla.client.producer.producer import ProducerSettings
+lazy from ottla.client.requests.positions import InvalidPosition, Position, Use, parse_position
+lazy from ottla.config.values import ConfigError
 
 DEFAULT_BOOTSTRAP: Final = "localhost:9092"
 DEFAULT_REGISTRY: Final = "localhost:8081"
@@ -95,9 +98,6 @@ def _with_client_options[F: Callable[..., Any]](command: F, *file_flags: str) ->
         verbose: bool,
         **arguments: Any,
     ) -> Any:
-        from ottla.cli.common.client_config import client_logging, load_properties
-        from ottla.config.values import ConfigError
-
         try:
             # Kafka's scripts take a repeated property's last value, and only warn of a misspelled one.
             is_like_kafka = bool(os.environ.get(KAFKA_SCRIPT_VARIABLE))
@@ -167,8 +167,6 @@ def strict_option[F: Callable[..., Any]](command: F, kind: type[click.Option] = 
 
     @wraps(command)
     def invoke(*, strict: bool, **arguments: Any) -> Any:
-        from ottla.cli.common.output import warn
-
         is_forced = arguments["force"] if has_own_force else arguments.pop("force")
         try:
             with Doubts(warn, way_on=way_on if strict and not is_forced else None, has_options=True).applied():
@@ -377,8 +375,6 @@ _PRODUCER_OPTIONS: Final = (
 
 
 def _check_bootstrap(ctx: click.Context, parameter: click.Parameter, value: str) -> str:
-    from ottla.client.network.metadata import parse_bootstrap
-
     try:
         parse_bootstrap(value)
     except ValueError as error:
@@ -388,10 +384,6 @@ def _check_bootstrap(ctx: click.Context, parameter: click.Parameter, value: str)
 
 def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int | None = None) -> ClusterSettings:
     """Return the running command's cluster settings. The default timeout is short because a user is waiting."""
-    from ottla.cli.common.client_config import client_properties
-    from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
-    from ottla.client.network.connection_settings import ConnectionSettings
-
     properties = client_properties()
     has_timeout = patience_ms is not None or properties.get("default.api.timeout.ms") is not None
     patience_ms = 5_000 if patience_ms is None else patience_ms
@@ -407,9 +399,6 @@ def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int
 
 def producer_settings(*, allow_transactions: bool = False, **defaults: Any) -> ProducerSettings:
     """Return the running command's producer settings: its flags, then its properties, then `defaults`."""
-    from ottla.cli.common.client_config import client_properties
-    from ottla.client.producer.producer import ProducerSettings
-
     properties = client_properties(**_PRODUCER_FLAGS)
     if properties.get("transactional.id") and not allow_transactions:
         raise click.UsageError("this command does not use transactions; override with -X transactional.id=")
@@ -447,8 +436,6 @@ def position_of(text: str, use: Use, option: str) -> Position:
 
     A command calls it itself, because an option's callback would run before --strict decides what a doubt does.
     """
-    from ottla.client.requests.positions import InvalidPosition, parse_position
-
     try:
         return parse_position(text, use, SystemClock().wall_ms())
     except (InvalidPosition, times.InvalidTime) as error:

@@ -9,6 +9,12 @@ import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from itertools import chain, islice
 from typing import Any, Final, NoReturn
+lazy import asyncio
+
+lazy from click import style
+lazy from rich import box
+lazy from rich.console import Console
+lazy from rich.table import Table
 
 from ottla.cli.common.escaping import escape, escape_bytes, escape_json
 from ottla.cli.common.process import drop_output
@@ -19,6 +25,8 @@ from ottla.errors import KafkaError
 from ottla.inputs import wording
 from ottla.inputs.doubts import Doubt, Refusal
 from ottla.system.system import new_event_loop
+lazy from ottla.config.values import ConfigError
+lazy from ottla.protocol.primitives import EncodeError
 
 DONE: Final = 0
 FAILED: Final = 1
@@ -89,8 +97,6 @@ def run_blocking(work: Callable[[], int]) -> NoReturn:
 
 
 def _run_until_stopped(work: Coroutine[Any, Any, int]) -> int:
-    import asyncio
-
     def on_stop() -> None:
         signals.exit_after(BLOCKED_SECONDS)
         loop.call_soon_threadsafe(cancel)
@@ -126,9 +132,6 @@ def describe_error(error: KafkaError) -> str:
 
 def describe_invalid(error: ValueError) -> str:
     """Describe an invalid argument or setting. Any other `ValueError` is a bug and is raised again."""
-    from ottla.config.values import ConfigError
-    from ottla.protocol.primitives import EncodeError
-
     if isinstance(error, ConfigError):
         return str(error)
     if isinstance(error, UnicodeEncodeError):
@@ -190,10 +193,6 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title:
 
 
 def _print_aligned(columns: Sequence[str], cells: Sequence[Sequence[str]], title: str | None) -> None:
-    from rich import box
-    from rich.console import Console
-    from rich.table import Table
-
     table = Table(title=title, title_justify="left", box=box.SIMPLE_HEAD, pad_edge=False)
     for index, column in enumerate(columns):
         is_number = all(_is_number(row[index]) for row in cells) and bool(cells)
@@ -215,8 +214,6 @@ def print_text(text: str, color: str | None = None) -> None:
     """Print a document, such as a schema. Like a record's value, it is escaped on a terminal and UTF-8 otherwise."""
     data = text.encode("utf-8", "backslashreplace") + b"\n"
     if sys.stdout.isatty():
-        from click import style
-
         text = escape_bytes(data[:-1]).decode()
         sys.stdout.write((style(text, fg=color) if color and not os.environ.get("NO_COLOR") else text) + "\n")
     else:

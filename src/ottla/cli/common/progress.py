@@ -3,12 +3,14 @@
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
+
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, DownloadColumn, MofNCompleteColumn, TimeRemainingColumn, TransferSpeedColumn
+lazy from rich.progress import Progress as Bar
+lazy from rich.progress import Progress as RichProgress
 
 from ottla.storage.byte_progress import Advance, StartProgress
-
-if TYPE_CHECKING:
-    from rich.progress import Progress as RichProgress
 
 
 class Progress(Protocol):
@@ -47,10 +49,6 @@ def no_progress() -> Progress:
 
 def progress_bar(total: int) -> Progress:
     """Start a bar that shows the count and the remaining time."""
-    from rich.console import Console
-    from rich.progress import BarColumn, MofNCompleteColumn, TimeRemainingColumn
-    from rich.progress import Progress as Bar
-
     columns = (BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     return _Bar(Bar(*columns, console=Console(stderr=True), transient=True), total)
 
@@ -62,10 +60,6 @@ def transfer_progress() -> Iterator[StartProgress]:
     def start(total_bytes: int) -> Advance:
         if not sys.stderr.isatty():
             return no_progress().advance
-        from rich.console import Console
-        from rich.progress import BarColumn, DownloadColumn, TimeRemainingColumn, TransferSpeedColumn
-        from rich.progress import Progress as Bar
-
         columns = (BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
         bar = _Bar(Bar(*columns, console=Console(stderr=True), transient=True), total_bytes)
         return bars.enter_context(closing(bar)).advance

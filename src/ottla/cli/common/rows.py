@@ -9,6 +9,7 @@ from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
+lazy from rich.cells import cell_len
 
 from ottla.cli.common.escaping import escape, escape_json
 from ottla.cli.common.output import TABLE_PAGE_ROWS, count_text, print_table, say, warn
@@ -85,8 +86,6 @@ def _print_fitted(names: Sequence[str], first_page: list[_Row], rest: Iterable[_
 
 
 def _fitting_columns(rows: Sequence[_Row]) -> int:
-    from rich.cells import cell_len
-
     widest = (max(cell_len(escape(cell or "")) for cell in column) for column in zip(*rows, strict=True))
     ends = accumulate(min(width, FOLDED_WIDTH) + _GAP for width in widest)
     return max(1, sum(end <= shutil.get_terminal_size().columns for end in ends))

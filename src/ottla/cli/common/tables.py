@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import click
 
@@ -23,16 +23,31 @@ from ottla.cli.common.output import Refused, Unreachable, no_topic
 from ottla.client.requests.positions import READ_FROM, READ_UNTIL
 from ottla.errors import UnknownTopicOrPartition
 from ottla.schemas.numerals import DECIMAL_MARKS
-
-if TYPE_CHECKING:
-    from ottla.client.registry.client import RegistryClient
-    from ottla.tables.formats.readers import FormatReader
-    from ottla.tables.notation import Notation
-    from ottla.tables.scan import TopicScan
+lazy from ottla.cli.common.client_config import client_properties
+lazy from ottla.cli.common.local_proto import load_messages
+lazy from ottla.cli.common.schema_registry import registry_client, registry_outage
+lazy from ottla.client.registry.client import RegistryClient
+lazy from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+lazy from ottla.client.sync import Admin
+lazy from ottla.schemas.extra import MissingExtra
+lazy from ottla.schemas.model import InvalidSchema
+lazy from ottla.tables.choosing import parse_type
+lazy from ottla.tables.errors import RecordMismatch, TableError, Unfit
+lazy from ottla.tables.extra import require_extra
+lazy from ottla.tables.formats.protobuf import ProtobufReader
+lazy from ottla.tables.formats.readers import FormatReader
+lazy from ottla.tables.notation import Notation, checked_formats
+lazy from ottla.tables.ranges import TopicSource
+lazy from ottla.tables.sampling import ScanOptions
+lazy from ottla.tables.scan import TopicScan
 
 _FORMAT: Final = click.Choice(["auto", "json", "connect", "registry", "text", "bytes"])
 _UNPARSED_STRING: Final = re.compile(r"expected (int|double|decimal|date|timestamp).*, got '.*\d|Failed to parse")
 _ARGUMENTS: Final = ("latest", "format", "key_format", "infer_types", "sample")
+
+
+type OpenTopic = Callable[[str], TopicScan]
+"""As the type of a field, this would import pyarrow. An alias is evaluated only on demand."""
 
 
 @dataclass(frozen=True)
@@ -42,8 +57,8 @@ class Topics:
     Unless the user has chosen, `scan` gives a compacted topic its latest records, and `copy` gives it all records.
     """
 
-    scan: Callable[[str], TopicScan]
-    copy: Callable[[str], TopicScan]
+    scan: OpenTopic
+    copy: OpenTopic
     names: Callable[[], list[str]]
 
 
@@ -133,10 +148,6 @@ def table_options[F: Callable[..., Any]](command: F) -> F:
     @wraps(command)
     def invoke(*, bootstrap: str, **arguments: Any) -> Any:
         require_tables("pyarrow")
-        from ottla.tables.ranges import TopicSource
-        from ottla.tables.sampling import ScanOptions
-        from ottla.tables.scan import TopicScan
-
         start = position_of(arguments.pop("start"), READ_FROM, "--from")
         end = position_of(arguments.pop("end"), READ_UNTIL, "--until")
         partitions, settings = arguments.pop("partitions") or None, cluster_settings()
@@ -164,8 +175,6 @@ def table_options[F: Callable[..., Any]](command: F) -> F:
                 raise error if "has no partition" in str(error) else no_topic(topic) from None
 
         def list_topics() -> list[str]:
-            from ottla.client.sync import Admin
-
             with Admin(bootstrap, cluster=settings) as admin:
                 return [topic.name for topic in admin.list_topics()]
 
@@ -178,9 +187,6 @@ def table_options[F: Callable[..., Any]](command: F) -> F:
 
 def require_tables(module: str) -> None:
     """Raise `click.ClickException` unless a module of the `tables` extra is installed."""
-    from ottla.schemas.extra import MissingExtra
-    from ottla.tables.extra import require_extra
-
     try:
         require_extra(module)
     except MissingExtra as error:
@@ -188,9 +194,6 @@ def require_tables(module: str) -> None:
 
 
 def _registry() -> RegistryClient | None:
-    from ottla.cli.common.client_config import client_properties
-    from ottla.cli.common.schema_registry import registry_client
-
     try:
         return registry_client()
     except click.ClickException:  # most topics need neither a registry nor the `schemas` extra
@@ -200,8 +203,6 @@ def _registry() -> RegistryClient | None:
 
 
 def _named_type(text: str) -> tuple[str, Any]:
-    from ottla.tables.choosing import parse_type
-
     name, _, kind = text.rpartition("=")
     if not name:
         raise click.BadParameter(f"expected NAME=TYPE, got {text!r}", param_hint="--type")
@@ -212,8 +213,6 @@ def _named_type(text: str) -> tuple[str, Any]:
 
 
 def _notation(decimal_mark: str | None, time_formats: tuple[str, ...]) -> Notation:
-    from ottla.tables.notation import Notation, checked_formats
-
     try:
         return Notation(decimal_mark, checked_formats(time_formats))
     except ValueError as error:
@@ -221,15 +220,10 @@ def _notation(decimal_mark: str | None, time_formats: tuple[str, ...]) -> Notati
 
 
 def _proto_readers(proto: ProtoOptions, value_format: str, key_format: str) -> dict[str, FormatReader]:
-    from ottla.cli.common.local_proto import load_messages
-
     messages = load_messages(proto)
     for part, chosen in (("value", value_format), ("key", key_format)):
         if part in messages and chosen != "auto":
             raise click.UsageError(f"--proto and --{part}-format cannot both decide how the {part}s are written")
-
-    from ottla.schemas.model import InvalidSchema
-    from ottla.tables.formats.protobuf import ProtobufReader
 
     try:
         return {part: ProtobufReader(one.descriptor) for part, one in messages.items()}
@@ -240,12 +234,6 @@ def _proto_readers(proto: ProtoOptions, value_format: str, key_format: str) -> d
 @contextmanager
 def table_errors() -> Iterator[None]:
     """Turn the errors of a table into those of a command."""
-    from ottla.cli.common.schema_registry import registry_outage
-    from ottla.client.registry.errors import RegistryError, RegistryUnavailable
-    from ottla.schemas.extra import MissingExtra
-    from ottla.schemas.model import InvalidSchema
-    from ottla.tables.errors import RecordMismatch, TableError, Unfit
-
     try:
         yield
     except RecordMismatch as error:

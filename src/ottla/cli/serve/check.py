@@ -17,6 +17,10 @@ from ottla.config.values import ConfigError
 from ottla.security.sasl.server import load_mechanisms
 from ottla.security.tls.server import ServerTls
 from ottla.web.listening import parse_address
+lazy from ottla.cli.serve.port import load_port_tls
+lazy from ottla.cli.serve.registry import read_registry_options
+lazy from ottla.cluster.errors import ClusterError
+lazy from ottla.cluster.services import read_urls
 
 _log = logging.getLogger("ottla")
 
@@ -32,20 +36,13 @@ def check_settings(config: BrokerConfig, options: argparse.Namespace) -> None:
     if options.http is not None:
         parse_address("--http", options.http)
         if options.http_tls:
-            from ottla.cli.serve.port import load_port_tls
-
             load_port_tls(config, "http")
     if options.registry is not None:
-        from ottla.cli.serve.registry import read_registry_options
-
         parse_address("--registry", options.registry)
         read_registry_options(config, options)
 
 
 def _check_cluster(config: BrokerConfig) -> None:
-    from ottla.cluster.errors import ClusterError
-    from ottla.cluster.services import read_urls  # imports the optional dependencies
-
     urls = config.text("ottla.cluster.database") or "", config.text("ottla.cluster.store") or ""
     try:
         *_, ambiguities = asyncio.run(read_urls(*urls))

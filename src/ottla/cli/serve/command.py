@@ -16,7 +16,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn, TextIO, cast
+from typing import Final, NoReturn, TextIO, cast
 
 from ottla._build import build_kind
 from ottla.cli.common.escaping import escape
@@ -36,10 +36,11 @@ from ottla.health.installation import Installation
 from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
 from ottla.system.file_modes import closed_to_others, is_open_to_others
 from ottla.system.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
-
-if TYPE_CHECKING:
-    from ottla.cli.serve.port import ChildPort
-    from ottla.server import Server
+lazy from ottla.cli.serve.check import check_settings
+lazy from ottla.cli.serve.http import HttpPort
+lazy from ottla.cli.serve.port import ChildPort
+lazy from ottla.cli.serve.registry import RegistryPort
+lazy from ottla.server import PortInUse, Server, StartError
 
 EXIT_USAGE: Final = 2
 EXIT_FAILED: Final = 1
@@ -104,8 +105,6 @@ def _file_modes(config: BrokerConfig) -> AbstractContextManager[None]:
 
 
 def _check(config: BrokerConfig, options: argparse.Namespace) -> int:
-    from ottla.cli.serve.check import check_settings
-
     check_settings(config, options)
     _log.info("the settings are valid")
     return 0
@@ -202,8 +201,6 @@ def serve_parser() -> argparse.ArgumentParser:
 async def _serve(config: BrokerConfig, options: argparse.Namespace, errors: QueuedOutput) -> int:
     stopped = asyncio.Event()
     with StopSignals(partial(asyncio.get_running_loop().call_soon_threadsafe, stopped.set)):
-        from ottla.server import Server
-
         limit = raise_descriptor_limit()
         if limit < LOW_DESCRIPTOR_LIMIT:
             _log.warning("the open file limit is low; raise it (LimitNOFILE, ulimit -Hn)", extra={"limit": limit})
@@ -226,8 +223,6 @@ def _abandon(errors: QueuedOutput, reason: str) -> None:
 
 
 async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse.Namespace, systemd: Systemd) -> int:
-    from ottla.server import PortInUse, StartError
-
     installation = Installation()  # before a recovery, which can take minutes
     try:
         async with AsyncExitStack() as stack:
@@ -255,12 +250,8 @@ async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse
 async def _open_ports(stack: AsyncExitStack, server: Server, options: argparse.Namespace) -> list[ChildPort]:
     http = registry = None
     if options.registry is not None:
-        from ottla.cli.serve.registry import RegistryPort
-
         registry = await stack.enter_async_context(RegistryPort(server, options))
     if options.http is not None:
-        from ottla.cli.serve.http import HttpPort
-
         http = await stack.enter_async_context(HttpPort(server, options, registry))
     return [port for port in (http, registry) if port is not None]
 

@@ -30,6 +30,8 @@ from ottla.config.size_cap import POLICY_SETTING, SINGLE_CAP
 from ottla.config.sources import SettingsSource, merge_sources
 from ottla.config.values import ConfigError
 from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
+lazy from ottla.storage.backup.serving import complete_backup
+lazy from ottla.web.listening import clear_text_warning, parse_address
 
 type Warn = Callable[[str], None]
 
@@ -169,16 +171,12 @@ def adopt_web_settings(options: argparse.Namespace, config: BrokerConfig) -> Non
 
 def parse_read_only(directories: str) -> str:
     """Return the value of `--read-only` as `log.dirs`, with all log directories of a backup."""
-    from ottla.storage.backup.serving import complete_backup
-
     return ",".join(complete_backup([path.strip() for path in directories.split(",")]))
 
 
 def _choose_address(setting: str, address: str | None, flag_value: str | None) -> str | None:
     if not address or address == flag_value:  # opening the port reports an invalid flag
         return flag_value
-    from ottla.web.listening import parse_address
-
     parse_address(setting, address)
     return address
 
@@ -190,8 +188,6 @@ def _clear_text_warnings(config: BrokerConfig) -> Iterator[str]:
     for port, service in (("http", "console"), ("registry", "registry")):
         is_undecided = config.explicit(f"ottla.{port}.tls") is None
         if is_undecided and serves_other_hosts(port, config.raw):
-            from ottla.web.listening import clear_text_warning
-
             remedy = f"set ottla.{port}.tls=true, or to false if a proxy adds TLS"
             yield clear_text_warning(service, config.raw[f"ottla.{port}.address"], remedy)
 

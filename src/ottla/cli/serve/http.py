@@ -3,15 +3,12 @@
 import argparse
 import asyncio
 import logging
-from typing import TYPE_CHECKING
 
 from ottla.cli.serve.port import ChildPort, load_port_tls
 from ottla.server import Server
 from ottla.web.link import Calls, ConsoleTarget
 from ottla.web.listening import is_loopback
-
-if TYPE_CHECKING:
-    from ottla.cli.serve.registry import RegistryPort
+lazy from ottla.cli.serve.registry import RegistryPort
 
 
 class HttpPort(ChildPort):

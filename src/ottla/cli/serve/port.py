@@ -12,6 +12,9 @@ from ottla.server import Server, StartError
 from ottla.web.link import Calls
 from ottla.web.listening import CannotListen, listen, url_of
 from ottla.web.supervisor import supervise
+lazy from ottla.dialects.certificate_watch import CertificateWatch
+lazy from ottla.dialects.work_queue import WorkQueue
+lazy from ottla.web.tls import server_tls, tls_properties
 
 if TYPE_CHECKING:
     from ottla.security.tls.server import ServerTls
@@ -26,8 +29,6 @@ class PortTls(NamedTuple):
 
 def load_port_tls(config: BrokerConfig, port: str) -> PortTls:
     """Load the key store of the port `http` or `registry`, or else that of the TLS logins. Raises `ConfigError`."""
-    from ottla.web.tls import server_tls, tls_properties
-
     key_store = tls_properties(config.for_listener(port).raw)
     if not names_key_store(key_store) and (login := find_tls_login(config.listeners)):
         key_store = tls_properties(config.for_listener(login.name).raw)
@@ -79,9 +80,6 @@ class ChildPort(ABC):
         broker = self._server.broker
         broker.health.add_check(self.health.problems)
         if self._tls is not None:
-            from ottla.dialects.certificate_watch import CertificateWatch
-            from ottla.dialects.work_queue import WorkQueue
-
             watch = CertificateWatch(self.url, self._tls.loaded, None, broker.health, WorkQueue(broker.offload))
             broker.health.add_refresh(watch.refresh)
 

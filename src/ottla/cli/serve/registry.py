@@ -19,6 +19,8 @@ from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.server import Server
 from ottla.web.link import Calls, OwnRegistry
 from ottla.web.listening import is_loopback
+lazy from ottla.client.config.properties import ClientProperties
+lazy from ottla.config.properties import read_properties
 
 
 class RegistryOptions(NamedTuple):
@@ -92,9 +94,6 @@ class RegistryPort(ChildPort):
 def _read_client_config(path: str | None) -> dict[str, str] | None:
     if path is None:
         return None
-    from ottla.client.config.properties import ClientProperties
-    from ottla.config.properties import read_properties
-
     try:
         properties = read_properties(path)
         ClientProperties(properties).cluster_settings()  # fail now, rather than in the child process

@@ -21,6 +21,7 @@ from ottla.protocol.messages.delete_acls import (
     DeleteAclsResponse,
 )
 from ottla.protocol.messages.describe_acls import DescribeAclsRequest, DescribeAclsResponse
+lazy from ottla.security.acl_checks import problems_among
 
 ITEMS_PER_REQUEST: Final = 1000
 """Brokers refuse more than 10,000 changes in one request."""
@@ -72,8 +73,6 @@ class Acls:
         Returns:
             None for each ACL, or with `return_errors` its error.
         """
-        from ottla.security.acl_checks import problems_among
-
         acls = list(acls)
         problems = problems_among(acls)
         for problem in dict.fromkeys(problem for acl in acls for problem in problems(acl)):

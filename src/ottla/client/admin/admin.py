@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, NamedTuple, Self, cast
+from typing import Final, NamedTuple, Self, cast
 
 from ottla.client.admin.configs import (
     ConfigEntry,
@@ -63,16 +63,14 @@ from ottla.protocol.messages.incremental_alter_configs import (
 )
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest, ListConfigResourcesResponse
-
-if TYPE_CHECKING:
-    from ottla.client.admin.acls import Acls
-    from ottla.client.admin.groups import Groups
-    from ottla.client.admin.quorum import Quorum
-    from ottla.client.admin.replicas import Replicas
-    from ottla.client.admin.share_groups import ShareGroups
-    from ottla.client.admin.tokens import Tokens
-    from ottla.client.admin.transactions import Transactions
-    from ottla.client.admin.users import Users
+lazy from ottla.client.admin.acls import Acls
+lazy from ottla.client.admin.groups import Groups
+lazy from ottla.client.admin.quorum import Quorum
+lazy from ottla.client.admin.replicas import Replicas
+lazy from ottla.client.admin.share_groups import ShareGroups
+lazy from ottla.client.admin.tokens import Tokens
+lazy from ottla.client.admin.transactions import Transactions
+lazy from ottla.client.admin.users import Users
 
 BROKER_DEFAULT: Final = -1
 """A partition count or replication factor of -1 leaves the choice to the cluster (KIP-464)."""
@@ -144,57 +142,41 @@ class Admin:
     @cached_property
     def acls(self) -> Acls:
         """Access control lists."""
-        from ottla.client.admin.acls import Acls
-
         return Acls(self._cluster)
 
     @cached_property
     def groups(self) -> Groups:
         """Groups and their offsets."""
-        from ottla.client.admin.groups import Groups
-
         return Groups(self._cluster)
 
     @cached_property
     def share_groups(self) -> ShareGroups:
         """The offsets of share groups."""
-        from ottla.client.admin.share_groups import ShareGroups
-
         return ShareGroups(self._cluster)
 
     @cached_property
     def replicas(self) -> Replicas:
         """Log directories, elections, reassignments, producers."""
-        from ottla.client.admin.replicas import Replicas
-
         return Replicas(self._cluster)
 
     @cached_property
     def users(self) -> Users:
         """Quotas and SCRAM credentials."""
-        from ottla.client.admin.users import Users
-
         return Users(self._cluster)
 
     @cached_property
     def tokens(self) -> Tokens:
         """Delegation tokens."""
-        from ottla.client.admin.tokens import Tokens
-
         return Tokens(self._cluster)
 
     @cached_property
     def quorum(self) -> Quorum:
         """The metadata quorum, feature levels and broker registrations."""
-        from ottla.client.admin.quorum import Quorum
-
         return Quorum(self._cluster)
 
     @cached_property
     def transactions(self) -> Transactions:
         """Listing, describing and aborting transactions."""
-        from ottla.client.admin.transactions import Transactions
-
         return Transactions(self._cluster)
 
     # ---- lifecycle

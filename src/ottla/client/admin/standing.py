@@ -13,6 +13,9 @@ from ottla.client.requests.leaders import call_leaders
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
+lazy from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+lazy from ottla.records.batch import RecordBatch
+lazy from ottla.records.reading import split_readable
 
 _LAST_FETCH_BY_NAME: Final = 12
 _MARKER_BYTES: Final = 128
@@ -87,11 +90,6 @@ async def _are_markers(
     offsets: Mapping[TopicPartition, int], connection: Connection, partitions: list[TopicPartition]
 ) -> dict[TopicPartition, bool | KafkaError]:
     """Fetch the first batch at the offset of each of these partitions, which belong to one topic."""
-    # These imports would slow down every command that changes something.
-    from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-    from ottla.records.batch import RecordBatch
-    from ottla.records.reading import split_readable
-
     wanted = [
         FetchPartition(partition=one.partition, fetch_offset=offsets[one], partition_max_bytes=_MARKER_BYTES)
         for one in partitions

@@ -26,6 +26,7 @@ from ottla.protocol.messages.write_txn_markers import (
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
+lazy from ottla.config.topic_settings import MIRROR
 
 FENCE_TIMEOUT_MS: Final = 1_000
 """The transaction timeout registered by `fence`: small enough for any broker's transaction.max.timeout.ms."""
@@ -174,8 +175,6 @@ class Transactions:
         """
         if not topics:
             return set()
-        from ottla.config.topic_settings import MIRROR  # clients otherwise need no table of settings
-
         request = DescribeConfigsRequest(resources=describe_rows(list(map(ConfigResource.topic, topics)), [MIRROR]))
         response = await self._cluster.call(ApiKey.DESCRIBE_CONFIGS, request, DescribeConfigsResponse)
         rows = response.results

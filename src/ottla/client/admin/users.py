@@ -36,6 +36,7 @@ from ottla.protocol.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsResponse,
     UserName,
 )
+lazy from ottla.security.sasl.scram import salt_password
 
 DEFAULT_ENTITY: Final = "<default>"
 """All users, client ids or addresses that have no quota of their own."""
@@ -262,7 +263,5 @@ class Users:
 
 def salted(password: str, salt: bytes, mechanism: ScramMechanism, iterations: int) -> bytes:
     """Return the SaltedPassword of RFC 5802."""
-    from ottla.security.sasl.scram import salt_password
-
     name = "SCRAM-SHA-256" if mechanism is ScramMechanism.SHA_256 else "SCRAM-SHA-512"
     return salt_password(name, password, salt, iterations)

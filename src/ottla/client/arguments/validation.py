@@ -16,6 +16,7 @@ from functools import cache, partial, wraps
 from numbers import Real
 from types import FunctionType, MethodDescriptorType, NoneType
 from typing import Annotated, Any, Final, Literal, TypeAliasType, Union, cast, get_args, get_origin
+lazy from difflib import get_close_matches
 
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.inputs.times import ExactTime
@@ -39,8 +40,6 @@ def wrong_type(name: str, value: object, expected: str) -> TypeError:
 
 def nearest(name: str, known: Iterable[str], similarity: float = 0.5) -> str | None:
     """Return the most similar known name, ignoring case and separators."""
-    from difflib import get_close_matches
-
     by_letters = {_letters(candidate): candidate for candidate in known}
     matches = get_close_matches(_letters(name), by_letters, n=1, cutoff=similarity)
     return by_letters[matches[0]] if matches else None

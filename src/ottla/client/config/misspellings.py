@@ -2,6 +2,7 @@
 
 import re
 from typing import Final
+lazy from difflib import get_close_matches
 
 from ottla.client.config.properties import PROPERTIES, canonical_name
 
@@ -23,8 +24,6 @@ def meant_property(name: str) -> str | None:
     """Return the property of which `name` is evidently a misspelling."""
     if canonical_name(name) in PROPERTIES or name in _OF_OTHER_CLIENTS:
         return None
-    from difflib import get_close_matches  # slow to import, and only needed for an unknown name
-
     known = [*PROPERTIES, *(alias for row in PROPERTIES.values() for alias in row.aliases)]
     if name.partition(".")[2] in known:  # meant for another client that reads the file, as in admin.client.id
         return None

@@ -8,6 +8,7 @@ from urllib.parse import unquote
 
 from ottla.config.properties import decode_properties, format_properties, read_properties
 from ottla.config.values import ConfigError
+lazy from ottla.system.whole_files import replacing
 
 
 def profile_names() -> list[str]:
@@ -36,8 +37,6 @@ def write_profile(name: str, properties: Mapping[str, str]) -> None:
 
     Relative file names are stored as absolute ones, so that the profile works in every directory.
     """
-    from ottla.system.whole_files import replacing
-
     text = format_properties({key: _with_absolute_paths(key, value, properties) for key, value in properties.items()})
     decode_properties(text.encode())  # refuse what could not be read back
     path = profile_path(name).resolve()

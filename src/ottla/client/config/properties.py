@@ -15,7 +15,8 @@ import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
+from typing import Any, Final, Literal, NamedTuple, Self
+lazy from difflib import get_close_matches
 
 from ottla.client.arguments.validation import conform
 from ottla.client.config.profiles import read_profile
@@ -28,13 +29,15 @@ from ottla.config.properties import read_properties
 from ottla.config.redaction import STRAY_LINE, may_be_secret, placeholder_warnings
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.model import IsolationLevel
-
-if TYPE_CHECKING:
-    from ottla.client.consumer.fetch_settings import FetchSettings
-    from ottla.client.group.membership import GroupSettings
-    from ottla.client.producer.producer import ProducerSettings
-    from ottla.client.registry.client import RegistryClient
-    from ottla.client.registry.settings import RegistrySettings
+lazy from ottla.client.config.registry import apply_access
+lazy from ottla.client.config.security import apply_security
+lazy from ottla.client.consumer.fetch_settings import FetchSettings
+lazy from ottla.client.group.membership import GroupSettings
+lazy from ottla.client.producer.producer import ProducerSettings
+lazy from ottla.client.registry.client import RegistryClient
+lazy from ottla.client.registry.settings import RegistrySettings, parse_urls
+lazy from ottla.config.offset_reset import OffsetReset
+lazy from ottla.config.providers import resolve_placeholders
 
 type Section = Literal[
     "client", "security", "connection", "cluster", "producer", "fetch", "group", "registry", "registry access"
@@ -90,8 +93,6 @@ def _bootstrap(text: str) -> str:
 
 
 def _registry_url(text: str) -> str | None:
-    from ottla.client.registry.settings import parse_urls
-
     return text if text and parse_urls(text) else None
 
 
@@ -105,8 +106,6 @@ def _registry_tls(name: str, row: Property) -> tuple[str, Property]:
 
 
 def _offset_reset(text: str) -> str:
-    from ottla.config.offset_reset import OffsetReset
-
     policy = _LIBRDKAFKA_RESETS.get(text, text)
     OffsetReset(policy, lambda: 0)  # validates the policy
     return policy
@@ -270,8 +269,6 @@ def canonical_name(name: str) -> str:
 
 def similar_property(name: str) -> str | None:
     """Return the property of which `name` may be a misspelling."""
-    from difflib import get_close_matches
-
     return next(iter(get_close_matches(re.sub(r"[_-]", ".", name.lower()), PROPERTIES, n=1, cutoff=0.85)), None)
 
 
@@ -327,8 +324,6 @@ class ClientProperties:
         """
         texts = merge_properties(*sources)
         if texts.get("config.providers"):
-            from ottla.config.providers import resolve_placeholders
-
             texts = {name: text.strip() for name, text in resolve_placeholders(texts).items()}
         for name, text in texts.items():
             reject_custom_class(name, name, text)
@@ -382,8 +377,6 @@ class ClientProperties:
         defaults = defaults or ClusterSettings()
         connection = replace(defaults.connection, **self._fields("connection"))
         if self.get("security.protocol") in _SECURE_PROTOCOLS:
-            from ottla.client.config.security import apply_security
-
             security = {name: text for name, text in self._values.items() if PROPERTIES[name].section == "security"}
             connection = apply_security(connection, security)
         given = self._fields("cluster")
@@ -393,8 +386,6 @@ class ClientProperties:
 
     def producer_settings(self, defaults: ProducerSettings | None = None) -> ProducerSettings:
         """Return a producer's `settings`. Raises `ConfigError` if they contradict `enable.idempotence=true`."""
-        from ottla.client.producer.producer import ProducerSettings
-
         settings = replace(defaults or ProducerSettings(), **self._fields("producer"))
         if self.get("enable.idempotence") and str(settings.acks) in ("0", "1"):
             raise ConfigError(f"enable.idempotence=true requires acks=all, got acks={settings.acks}")
@@ -403,14 +394,10 @@ class ClientProperties:
 
     def fetch_settings(self, defaults: FetchSettings | None = None) -> FetchSettings:
         """Return a consumer's `settings`."""
-        from ottla.client.consumer.fetch_settings import FetchSettings
-
         return replace(defaults or FetchSettings(), **self._fields("fetch"))
 
     def group_settings(self, defaults: GroupSettings | None = None) -> GroupSettings | None:
         """Return a consumer's `group`, or None without a group id. Raises `ConfigError` for inconsistent values."""
-        from ottla.client.group.membership import GroupSettings
-
         if defaults is None and not self.get("group.id"):
             return None
         fields = self._fields("group")
@@ -421,9 +408,6 @@ class ClientProperties:
 
     def registry_settings(self, defaults: RegistrySettings | None = None) -> RegistrySettings:
         """Return a `RegistryClient`'s `settings`, from Confluent's properties. Raises `ConfigError`."""
-        from ottla.client.config.registry import apply_access
-        from ottla.client.registry.settings import RegistrySettings
-
         settings = replace(defaults or RegistrySettings(), **self._fields("registry"))
         if self.get("security.protocol", "").endswith("SSL"):
             settings = replace(settings, login_implies_https=True)
@@ -432,8 +416,6 @@ class ClientProperties:
 
     def registry_client(self, defaults: RegistrySettings | None = None) -> RegistryClient | None:
         """Return a client for `schema.registry.url`, or None if that is not set. Raises `ConfigError`."""
-        from ottla.client.registry.client import RegistryClient
-
         url = self.get("schema.registry.url")
         return RegistryClient(url, settings=self.registry_settings(defaults)) if url else None
 

@@ -10,6 +10,7 @@ from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.registry.settings import RegistrySettings
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
 from ottla.config.values import ConfigError
+lazy from ottla.client.security.oauth import token_source
 
 _BASIC_SOURCE: Final = "basic.auth.credentials.source"
 _BEARER_SOURCE: Final = "bearer.auth.credentials.source"
@@ -76,8 +77,6 @@ def _bearer(properties: Mapping[str, str], kafka_login: Callable[[], object]) ->
 
 
 def _token_source(properties: Mapping[str, str]) -> Callable[[], str]:
-    from ottla.client.security.oauth import token_source
-
     if _TOKEN_URL not in properties:
         raise ConfigError(f"{_BEARER_SOURCE}: OAUTHBEARER requires {_TOKEN_URL}")
     try:

@@ -9,6 +9,8 @@ from ottla.client.network.renewal import renewable_context
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
 from ottla.config.values import ConfigError
 from ottla.security.sasl import jaas
+lazy from ottla.client.security.oauth import token_source
+lazy from ottla.security.tls.contexts import client_context
 
 
 def apply_security(settings: ConnectionSettings, properties: Mapping[str, str]) -> ConnectionSettings:
@@ -25,8 +27,6 @@ def apply_security(settings: ConnectionSettings, properties: Mapping[str, str]) 
 
 
 def _tls_context(properties: Mapping[str, str]) -> ssl.SSLContext:
-    from ottla.security.tls.contexts import client_context
-
     if properties.get("ssl.truststore.location") == "probe":  # librdkafka's name for the system's CAs
         properties = {name: text for name, text in properties.items() if name != "ssl.truststore.location"}
     context = client_context(properties)
@@ -51,8 +51,6 @@ def _mechanism(properties: Mapping[str, str]) -> SaslPlain | SaslScram | SaslOAu
         jaas.check_login_modules("sasl.jaas.config", [module])
         options = module.options
     if name == "OAUTHBEARER":
-        from ottla.client.security.oauth import token_source
-
         return SaslOAuthBearer(token_source(properties, options), _extensions(properties, options))
     username = properties.get("sasl.username") or options.get("username")
     password = properties.get("sasl.password") or options.get("password")

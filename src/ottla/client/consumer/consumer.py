@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self, overload
+from typing import Any, Generic, Literal, Self, overload
 
 from ottla.client.arguments.forms import (
     IsolationLevelLike,
@@ -52,9 +52,8 @@ from ottla.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.records.reading import NO_LIMIT
-
-if TYPE_CHECKING:
-    from ottla.client.worker.replay import Reader
+lazy from ottla.client.worker.options import ProcessOptions
+lazy from ottla.client.worker.replay import Reader
 
 
 @checked_arguments
@@ -580,8 +579,6 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             RuntimeError: `process` is already running, or something else has cancelled a handler.
             ValueError: `stop_on_signal` is used outside the main thread.
         """
-        from ottla.client.worker.options import ProcessOptions  # imported lazily, to keep startup fast
-
         options = ProcessOptions(
             handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms
         )
@@ -634,8 +631,6 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             ValueError: The producer has no `transactional_id`, or the consumer has no `group` or an `isolation_level`
                 other than "read_committed".
         """
-        from ottla.client.worker.options import ProcessOptions  # imported lazily, to keep startup fast
-
         options = ProcessOptions(
             handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms, producer=producer
         )
@@ -692,8 +687,6 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: The topic cannot be read, or a receipt cannot be stored.
             RuntimeError: `replay` is already running on this consumer.
         """
-        from ottla.client.worker.options import ProcessOptions  # imported lazily, to keep startup fast
-
         options = ProcessOptions(
             handler, concurrency, order, True, dead_letters, max_pending_records, drain_timeout_ms, producer=producer
         )
@@ -705,8 +698,6 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
     def _letter_reader(self, isolation_level: IsolationLevel) -> Reader:
         """Return a consumer like this one that has no group, creates no topic, and starts at the beginning."""
-        from ottla.client.worker.replay import Reader
-
         core = self._core
         consumer = Consumer(
             core.bootstrap,

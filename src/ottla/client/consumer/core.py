@@ -31,7 +31,7 @@ One event loop owns all of this state. A method that does not await is therefore
 import asyncio
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ottla.client.arguments.forms import Partitions, Topics, subscribed_topics
 from ottla.client.consumer.deserializing import Preparations, plain_deserializers
@@ -52,9 +52,7 @@ from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicPartition
-
-if TYPE_CHECKING:
-    from ottla.client.consumer.group_consumer import GroupConsumer
+lazy from ottla.client.consumer.group_consumer import GroupConsumer
 
 
 class ConsumerCore:
@@ -158,10 +156,6 @@ class ConsumerCore:
         if self.poller.group is None:
             if self.group_settings is None:
                 raise ValueError("this consumer has no group; give it one: Consumer(..., group=...)")
-            from ottla.client.consumer.group_consumer import (
-                GroupConsumer,  # imported lazily: many consumers have no group
-            )
-
             self.poller.group = GroupConsumer(
                 self.cluster,
                 self.group_settings,

@@ -5,9 +5,7 @@ from typing import TYPE_CHECKING
 
 from ottla.client.arguments.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
 from ottla.model import IsolationLevel
-
-if TYPE_CHECKING:
-    from ottla.client.arguments.forms import ConvertedField, IsolationLevelLike
+lazy from ottla.client.arguments.forms import ConvertedField, IsolationLevelLike
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,14 +1,11 @@
 """Finds what keeps a consumer from doing its job, for `ConsumerStatus.problems`. No I/O."""
 
 from collections.abc import Container, Mapping
-from typing import TYPE_CHECKING
 
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.runtime.outage import Outage
 from ottla.model import TopicPartition
-
-if TYPE_CHECKING:
-    from ottla.client.consumer.group_consumer import GroupConsumer
+lazy from ottla.client.consumer.group_consumer import GroupConsumer
 
 
 def find_problems(

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ottla.client.arguments.forms import batch_limit, poll_timeout_ms
 from ottla.client.arguments.validation import conform
@@ -22,9 +22,7 @@ from ottla.clock import real_monotonic
 from ottla.errors import OffsetOutOfRange
 from ottla.model import TopicPartition
 from ottla.records.reading import NO_LIMIT
-
-if TYPE_CHECKING:
-    from ottla.client.consumer.group_consumer import GroupConsumer
+lazy from ottla.client.consumer.group_consumer import GroupConsumer
 
 type TakeBatch = Callable[[int], ConsumerBatch | None]
 type Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]

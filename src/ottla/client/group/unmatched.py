@@ -10,6 +10,8 @@ from typing import Final
 from ottla.client.network.cluster import Cluster
 from ottla.client.runtime.logs import client_logger
 from ottla.errors import KafkaError, UnknownTopicOrPartition
+lazy from ottla.regexes.engines import compile_regex
+lazy from ottla.regexes.translation import InvalidPattern
 
 PATTERN_MEMORY_BYTES: Final = 1 << 20
 
@@ -37,8 +39,6 @@ def log_unmatched_pattern(pattern: str, names: Sequence[str], *, is_re2: bool) -
     would match as other clients or a shell read it: librdkafka and kafka-python take "^orders" for "orders-eu". They
     match from the start of a name too, so "orders-.*" is no near miss of "old-orders-eu".
     """
-    from ottla.regexes.translation import InvalidPattern  # few programs subscribe to a pattern
-
     try:
         matches_whole = _matcher(pattern, is_re2=is_re2, is_whole=True)
         matches_start = _matcher(pattern, is_re2=is_re2, is_whole=False)
@@ -60,8 +60,6 @@ def log_unmatched_pattern(pattern: str, names: Sequence[str], *, is_re2: bool) -
 
 def matches(pattern: str, name: str, *, is_re2: bool) -> bool:
     """Return whether a subscribed pattern includes a topic. One that only the broker can compile is assumed to."""
-    from ottla.regexes.translation import InvalidPattern
-
     try:
         return bool(_matcher(pattern, is_re2=is_re2, is_whole=True)(name))
     except InvalidPattern:
@@ -70,8 +68,6 @@ def matches(pattern: str, name: str, *, is_re2: bool) -> bool:
 
 def _matcher(pattern: str, *, is_re2: bool, is_whole: bool) -> Callable[[str], object]:
     if is_re2:
-        from ottla.regexes.engines import compile_regex
-
         return compile_regex(
             pattern if is_whole else f"^(?:{pattern})", PATTERN_MEMORY_BYTES, is_whole=is_whole
         ).matches

@@ -24,6 +24,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from ottla.system.addresses import format_address
 from ottla.system.system import hosts_to_try
+lazy from ottla.client.network.renewal import load_current_context
 
 
 async def open_connection(
@@ -83,8 +84,6 @@ async def open_connection(
 async def _tls_context(settings: ConnectionSettings) -> tls.SSLContext | None:
     if settings.ssl is None:
         return None
-    from ottla.client.network.renewal import load_current_context  # imported lazily, to keep startup fast
-
     return await load_current_context(settings.ssl)
 
 

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, cast
+from typing import Any, Final, Generic, Self, cast
 
 from ottla.client.arguments.forms import HeadersLike
 from ottla.client.arguments.validation import (
@@ -52,9 +52,8 @@ from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import TopicPartition
 from ottla.records.compression import Codec, deflate
 from ottla.records.record import Headers
-
-if TYPE_CHECKING:
-    from ottla.client.producer.transactions import TransactionManager
+lazy from ottla.client.producer import transactions
+lazy from ottla.client.producer.transactions import TransactionManager
 
 MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
 """Brokers detect duplicates only among a producer's last five batches."""
@@ -176,8 +175,6 @@ class Producer(Generic[SentKeyT, SentValueT]):
         sequencing = Sequencing(is_idempotent=is_idempotent, is_transactional=settings.transactional_id is not None)
         self._transactions: TransactionManager | None = None
         if settings.transactional_id is not None:
-            from ottla.client.producer import transactions  # imported lazily: most producers have none
-
             if not settings.transactional_id or not is_idempotent:
                 raise ValueError("transactions require a non-empty transactional_id, idempotence and acks='all'")
             self._transactions = transactions.TransactionManager(

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 from urllib.parse import quote, urlsplit
 from weakref import WeakSet
 
@@ -17,9 +17,9 @@ from ottla.client.runtime.threads import in_thread
 from ottla.schemas.extra import require_extra
 from ottla.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
 from ottla.schemas.model import InvalidSchema, ParsedSchema, Source
-
-if TYPE_CHECKING:
-    from ottla.schemas.shapes import Shape
+lazy from ottla.client.registry.transport import Transport
+lazy from ottla.schemas.parsing import parse
+lazy from ottla.schemas.shapes import Shape, shape_of
 
 LATEST: Final = "latest"
 PAGE_SIZE: Final = 1_000
@@ -56,8 +56,6 @@ class RegistryClient:
     def __init__(self, url: str, *, settings: RegistrySettings | None = None) -> None:
         endpoints = parse_urls(url, settings)
         require_extra()
-        from ottla.client.registry.transport import Transport
-
         self.url = ",".join(endpoint.url for endpoint in endpoints)
         self.settings = settings or RegistrySettings()
         self._transport = Transport(endpoints, self.settings)
@@ -427,8 +425,6 @@ async def load_schema(registry: RegistryClient, schema_id: int | str, context: s
 
 async def load_shape(registry: RegistryClient, schema: Schema, subject: str | None, message: str | None) -> Shape:
     """Return the outline of a schema's values. Raises `RegistryError`, `InvalidSchema` or `InvalidValue`."""
-    from ottla.schemas.shapes import shape_of
-
     return shape_of(*await registry._load(schema, context_of(subject or ""), True), message)
 
 
@@ -445,8 +441,6 @@ def context_of(subject: str) -> str:
 
 
 def _parse(source: Source, registered: bool) -> ParsedSchema:
-    from ottla.schemas.parsing import parse
-
     try:
         return parse(source, registered=registered)
     except OSError as error:  # not the schema's fault

@@ -6,9 +6,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self
 
 from ottla.client.arguments.validation import check_fields, conform
 from ottla.schemas.model import Reference, SchemaType
-
-if TYPE_CHECKING:
-    from ottla.client.arguments.forms import ConvertedField
+lazy from ottla.client.arguments.forms import ConvertedField
 
 type SchemaTypeLike = SchemaType | Literal["avro", "json", "protobuf", "AVRO", "JSON", "PROTOBUF"]
 

@@ -10,7 +10,6 @@ from enum import StrEnum
 from functools import partial
 from http import HTTPStatus
 from typing import (
-    TYPE_CHECKING,
     Any,
     Final,
     Literal,
@@ -36,10 +35,9 @@ from ottla.clock import Clock, SystemClock
 from ottla.records.record import Headers
 from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Reference, SchemaType, Source
 from ottla.schemas.wire import frame
-
-if TYPE_CHECKING:
-    from ottla.client.registry.pydantic_models.reader import ModelReader
-    from ottla.client.registry.pydantic_models.writer import ModelWriter
+lazy from ottla.client.registry.pydantic_models.reader import ModelReader
+lazy from ottla.client.registry.pydantic_models.writer import ModelWriter
+lazy from ottla.schemas.protobuf.schema import source_of
 
 RETRY_AFTER_SECONDS: Final = 30.0
 
@@ -88,11 +86,15 @@ class Encoding:
         return frame(self.schema_id, self.encode(value))
 
 
+type _LazyWriter = ModelWriter
+"""A dataclass evaluates its annotations, which would import Pydantic. It does not look into an alias."""
+
+
 @dataclass(frozen=True, slots=True)
 class _EncodingByModel(Encoding):
     """The encodings of a union whose models have a subject each. The inherited fields are those of the first."""
 
-    writer: ModelWriter
+    writer: _LazyWriter
     encodings: Mapping[type, Encoding]
 
     def __call__(self, value: Any) -> bytes:
@@ -313,22 +315,16 @@ def _asyncio_form(registry: Any) -> RegistryClient:
 
 
 def _model_writer(model: Any) -> ModelWriter:
-    from ottla.client.registry.pydantic_models.writer import ModelWriter
-
     return ModelWriter(model)
 
 
 def _model_reader(model: Any) -> ModelReader:
     if not models_of(model):
         raise wrong_type("into", model, "a Pydantic model class or a union of such classes")
-    from ottla.client.registry.pydantic_models.reader import ModelReader
-
     return ModelReader(model)
 
 
 def _source_of(message: type) -> Source:
-    from ottla.schemas.protobuf.schema import source_of
-
     return source_of(message)
 
 

@@ -25,6 +25,7 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.threads import in_thread, ip_addresses_of
 from ottla.clock import real_monotonic
+lazy from ottla.security.tls.contexts import describe_error
 
 for _name in ("httpx", "httpcore.connection", "httpcore.http11", "httpcore.proxy"):
     client_logger(_name)  # they log each request, possibly on the background loop
@@ -207,8 +208,6 @@ def _describe_failure(error: BaseException) -> str:
             break
         error = cause
     if isinstance(error, ssl.SSLError):
-        from ottla.security.tls.contexts import describe_error
-
         is_plain_http = getattr(error, "reason", None) in _NOT_TLS
         hint = "; if the registry has no TLS, begin its URL with http://" if is_plain_http else ""
         return f"TLS failed: {describe_error(error)}{hint}"

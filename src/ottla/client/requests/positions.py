@@ -12,10 +12,9 @@ from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt
 from ottla.inputs.times import ExactTime, format_time, is_plausible, parse_time
 from ottla.model import TopicPartition
+lazy from ottla.client.requests.list_offsets import OffsetAndTimestamp
 
 if TYPE_CHECKING:
-    from ottla.client.requests.list_offsets import OffsetAndTimestamp
-
     TimeLookup = Callable[
         [Mapping[TopicPartition, int]], Awaitable[Mapping[TopicPartition, OffsetAndTimestamp | KafkaError | None]]
     ]

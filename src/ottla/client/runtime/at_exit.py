@@ -26,6 +26,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Final
 from weakref import WeakSet
+lazy from multiprocessing.util import Finalize
 
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.loop_thread import shared_loop
@@ -143,8 +144,6 @@ class ExitFlush:
 @cache
 def _watch_multiprocessing_worker(pid: int) -> None:
     """`pid` is the cache's key, because a worker's own workers do not inherit its finalizers."""
-    from multiprocessing.util import Finalize
-
     Finalize(None, exit_flush.flush_last, exitpriority=0)
 
 

@@ -13,12 +13,15 @@ from urllib.error import HTTPError
 from urllib.parse import quote_plus, urlencode, urlsplit
 from urllib.request import Request, url2pathname, urlopen
 
+lazy import jwt
+
 from ottla._version import __version__
 from ottla.client.network.renewal import current_context, renewable_context
 from ottla.client.security.tokens import TokenCache, expiry_of
 from ottla.config.files import read_text
 from ottla.config.properties import check_utf8
 from ottla.config.values import ConfigError
+lazy from ottla.security.tls.contexts import client_context
 
 TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"
 TIMEOUT_SECONDS: Final = 10.0
@@ -68,8 +71,6 @@ class _ClientCredentials:
         if ca_path := properties.get("https.ca.location"):
             options = {**options, "ssl.truststore.location": ca_path}
         if any(name.startswith("ssl.") for name in options):
-            from ottla.security.tls.contexts import client_context
-
             self._tls = renewable_context(client_context, options)
 
     def __call__(self) -> tuple[str, float]:
@@ -133,7 +134,5 @@ def _unsigned_claims(properties: Mapping[str, str], options: Mapping[str, str]) 
 
 
 def _unsigned_token(claims: Mapping[str, object], lifetime_seconds: int) -> str:
-    import jwt
-
     now = int(time.time())
     return jwt.encode({**claims, "iat": now, "exp": now + lifetime_seconds}, "", algorithm="none")

@@ -13,7 +13,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, Self
+from typing import Any, Final, Generic, Self
 
 from ottla.client.arguments.forms import Topics, poll_timeout_ms, subscribed_topics
 from ottla.client.arguments.validation import checked_arguments, conform, hot_path, wrong_type
@@ -35,9 +35,8 @@ from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.running_call import RunningCall
 from ottla.clock import real_monotonic
 from ottla.model import AcknowledgeType, TopicPartition
-
-if TYPE_CHECKING:
-    from ottla.client.worker.queue.source import QueueSource
+lazy from ottla.client.worker.assembly import Host, assemble_for_queue
+lazy from ottla.client.worker.queue.source import QueueSource
 
 type _Taken = tuple[list[ShareRecord], list[Deserializers]]
 
@@ -227,8 +226,6 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
             raise error
 
     def _assemble_worker(self, options: ProcessOptions) -> QueueSource:
-        from ottla.client.worker.assembly import Host, assemble_for_queue  # imported lazily, to keep startup fast
-
         self._check_subscribed()
         new_producer = partial(Producer, self._bootstrap_addresses, cluster=self._cluster.settings)
         host = Host(self._member.group_id, new_producer, self._running_call.letters, self._cluster)

@@ -14,19 +14,14 @@ methods run on the calling thread, so they may block or use any client. Switchin
 use `enqueue` instead of `send` for throughput.
 """
 
-from typing import TYPE_CHECKING
-
 from ottla.client.runtime import at_exit
 from ottla.client.runtime.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.consumer import Consumer
 from ottla.client.sync.lazy import LazyProducer
 from ottla.client.sync.producer import BlockingDelivery, Producer
 from ottla.client.sync.share import ShareConsumer
-from ottla.lazy_exports import lazy_exports
-
-if TYPE_CHECKING:
-    from ottla.client.sync.admin import Admin
-    from ottla.client.sync.registry import RegistryClient
+lazy from ottla.client.sync.admin import Admin
+lazy from ottla.client.sync.registry import RegistryClient
 
 __all__ = [
     "Admin",
@@ -40,6 +35,5 @@ __all__ = [
     "shared_loop",
 ]
 
-__getattr__ = lazy_exports(__name__, {"Admin": "admin", "RegistryClient": "registry"})
 
 at_exit.exit_flush.register_first_flush()

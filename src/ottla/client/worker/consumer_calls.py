@@ -12,7 +12,6 @@ Most of the worker's modules are imported on first use, so that a consumer that 
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from ottla.client.consumer.backlog import BacklogReader
 from ottla.client.consumer.core import ConsumerCore
@@ -23,11 +22,12 @@ from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.worker.letters.policy import NOT_COUNTED, DeadLetters, ReplayResult
 from ottla.client.worker.running_call import RunningCall
 from ottla.model import IsolationLevel
-
-if TYPE_CHECKING:
-    from ottla.client.worker.options import ProcessOptions
-    from ottla.client.worker.partitions.source import PartitionSource
-    from ottla.client.worker.replay import Reader, Replay
+lazy from ottla.client.producer.outputs import check_transactional, cluster_id_of
+lazy from ottla.client.worker.assembly import Host, assemble_for_partitions
+lazy from ottla.client.worker.options import ProcessOptions
+lazy from ottla.client.worker.partitions.source import PartitionSource
+lazy from ottla.client.worker.partitions.windows import ConsumerParts
+lazy from ottla.client.worker.replay import Reader, Replay
 
 
 class ConsumerCalls(RunningCall["PartitionSource"]):
@@ -60,9 +60,6 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
     # ---- the worker
 
     def _assemble_worker(self, options: ProcessOptions) -> PartitionSource:
-        from ottla.client.worker.assembly import Host, assemble_for_partitions
-        from ottla.client.worker.partitions.windows import ConsumerParts
-
         core = self.core
         if options.producer is not None and options.receipts is None:  # a replay's transactions have no offsets
             self._check_stage_producer(options.producer)
@@ -79,8 +76,6 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
 
     def _check_stage_producer(self, producer: Producer) -> None:
         """Raise `ValueError` unless the consumer and the producer can share the transactions of `transform`."""
-        from ottla.client.producer.outputs import check_transactional, cluster_id_of
-
         check_transactional(producer)
         if self.core.settings.isolation_level is not IsolationLevel.READ_COMMITTED:
             raise ValueError(
@@ -116,8 +111,6 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
         """Run a replay, and return its result or the error that has ended it."""
         if not self._may_start("replay", is_running=self._replay is not None):
             return self._skip_replay(options)
-        from ottla.client.worker.replay import Replay
-
         replay = self._replay = Replay(
             options, self.core.cluster, self.core.group_id, self._new_reader, self._new_letter_producer
         )

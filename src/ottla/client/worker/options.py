@@ -11,9 +11,9 @@ from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.worker.batched import Batched
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters
+lazy from ottla.client.producer.new_record import NewRecord
 
 if TYPE_CHECKING:
-    from ottla.client.producer.new_record import NewRecord
     from ottla.client.producer.producer import Producer
 
 ORDERS: Final = ("key", "partition", "none")

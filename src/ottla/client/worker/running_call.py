@@ -18,15 +18,13 @@ blocking clients share. The public method raises the error on the application's 
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ottla.client.network.cluster import Cluster
 from ottla.client.worker.letters.tally import LetterTally
 from ottla.client.worker.stopping import closing_on_signal
-
-if TYPE_CHECKING:  # a consumer that only polls never imports the worker
-    from ottla.client.worker.options import ProcessOptions
-    from ottla.client.worker.worker import Source, Worker
+lazy from ottla.client.worker.options import ProcessOptions
+lazy from ottla.client.worker.worker import Source, Worker
 
 
 class RunningCall[SourceT: Source]:

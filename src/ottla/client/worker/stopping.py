@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 
 from ottla.client.network.wait_notice import WaitNotice
+lazy from ottla.client.worker.signals import stop_signals
 
 type CloseSoon = Callable[[], asyncio.Task[None]]
 """Stops a consumer's worker, and returns the task that then closes the consumer."""
@@ -12,8 +13,6 @@ type CloseSoon = Callable[[], asyncio.Task[None]]
 
 def closing_on_signal(close_soon: CloseSoon, loop: asyncio.AbstractEventLoop) -> AbstractContextManager[None]:
     """Return a block in which a stop signal closes a consumer that runs on `loop`. Use it on the main thread."""
-    from ottla.client.worker.signals import stop_signals  # imported lazily, since it registers a handler of forks
-
     notice = WaitNotice(_describe_stop)
 
     def close(is_interrupted: bool) -> None:

@@ -9,6 +9,7 @@ from ottla.records.record import Headers
 from ottla.schemas.json_text import load_value
 from ottla.schemas.model import ParsedSchema
 from ottla.search.parts import schema_format
+lazy from ottla.schemas.examples import example_of
 
 
 @dataclass(frozen=True)
@@ -26,8 +27,6 @@ class ChosenSchema:
 
     def example(self) -> str:
         """Return JSON to start from. Raises `InvalidValue` for a Protobuf schema without a message."""
-        from ottla.schemas.examples import example_of  # needs the `schemas` extra
-
         return json.dumps(example_of(self.parsed, self._selector), indent=2, ensure_ascii=False)
 
     @property

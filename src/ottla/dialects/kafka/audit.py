@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING
 
 from ottla.acls import Acl, Permission
 from ottla.broker.metadata.decision import Committed
@@ -16,17 +15,17 @@ from ottla.config.resource_type import ResourceType
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.protocol.apis import ApiKey
-
-if TYPE_CHECKING:  # Metadata imports this module, and needs none of these decisions
-    from ottla.broker.metadata.alter_acls import CreateAclsResults, DeleteAclsResults
-    from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults
-    from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
-    from ottla.broker.metadata.alter_scram_users import CredentialAlteration, ScramResults
-    from ottla.broker.metadata.create_partitions import CreatePartitionsResults, GrownTopic
-    from ottla.broker.metadata.create_topics import CreateTopicsResults
-    from ottla.broker.metadata.delete_topics import DeletedTopic
-    from ottla.broker.metadata.reassign_partitions import ReassignmentResults, RequestedReassignment
-    from ottla.broker.metadata.records import DelegationTokenRecord
+lazy from ottla.broker.metadata.alter_acls import CreateAclsResults, DeleteAclsResults
+lazy from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults
+lazy from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
+lazy from ottla.broker.metadata.alter_scram_users import CredentialAlteration, CredentialDeletion, ScramResults
+lazy from ottla.broker.metadata.create_partitions import CreatePartitionsResults, GrownTopic
+lazy from ottla.broker.metadata.create_topics import CreateTopicsResults
+lazy from ottla.broker.metadata.delete_topics import DeletedTopic
+lazy from ottla.broker.metadata.reassign_partitions import ReassignmentResults, RequestedReassignment
+lazy from ottla.broker.metadata.records import DelegationTokenRecord
+lazy from ottla.config.alter import ConfigOperation
+lazy from ottla.security.acl_checks import acl_problems
 
 type Entries = Iterator[AuditEntry]
 
@@ -84,8 +83,6 @@ def changed_token_expiry(timestamp_ms: int) -> Entries:
 
 
 def created_acls(acls: Sequence[Acl], errors: CreateAclsResults) -> Entries:
-    from ottla.security.acl_checks import acl_problems
-
     for acl in (acl for acl, error in zip(acls, errors, strict=True) if error is None):
         if acl.permission is Permission.DENY and (problem := next(acl_problems(acl), None)):
             yield AuditEntry("ACL created", {**_acl_fields(acl), "may_never_match": problem}, logging.WARNING)
@@ -103,8 +100,6 @@ def _acl_fields(acl: Acl) -> dict[str, str]:
 
 
 def altered_users(alterations: Sequence[CredentialAlteration], errors: ScramResults) -> Entries:
-    from ottla.broker.metadata.alter_scram_users import CredentialDeletion
-
     for one in alterations:
         if errors[one.name] is None:
             action = "password deleted" if isinstance(one, CredentialDeletion) else "password set"
@@ -121,8 +116,6 @@ def altered_quotas(alterations: Sequence[QuotaAlteration], results: QuotaResults
 
 
 def altered_configs(alterations: Sequence[ConfigAlteration], errors: AlterConfigsResults) -> Entries:
-    from ottla.config.alter import ConfigOperation
-
     for one in (one for one, error in zip(alterations, errors, strict=True) if error is None):
         resource = {"resource": f"{ResourceType(one.resource_type).name}:{one.name}"}
         if one.replaces:

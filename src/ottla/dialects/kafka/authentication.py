@@ -30,6 +30,7 @@ from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHan
 from ottla.security.sasl.exchange import Identity, Reply, ServerExchange
 from ottla.security.sasl.scram import HASHES
 from ottla.security.sasl.server import ServerMechanism
+lazy from ottla.dialects.kafka.error_responses import error_response
 
 MIN_REAUTHENTICATION_SECONDS: Final = 1.0
 MAX_ELEMENTS: Final = 256
@@ -182,8 +183,6 @@ class SaslAuthenticator:
             self._fail(f"the mechanism {mechanism[:20]!r} is not enabled", response)
 
     def _illegal_state(self, header: RequestHeader, body: memoryview) -> Message | None:
-        from ottla.dialects.kafka.error_responses import error_response
-
         route = self._dialect.kafka.router.find(header.api_key)
         if route is None:
             return None

@@ -12,6 +12,8 @@ from ottla.dialects.session import Channel, Peer
 from ottla.health.health import ProblemKind
 from ottla.health.retries import TaskRetries
 from ottla.protocol.connection import MAX_FRAME_BYTES, FrameReader, ReceiveBuffers
+lazy from ottla.dialects.kafka.authorization import Authorization
+lazy from ottla.dialects.kafka.throttling import Throttling
 
 IMPORT_AFTER_SECONDS: Final = 10.0
 """The delay before unused handlers are imported, which spares startup and short runs."""
@@ -44,8 +46,6 @@ class KafkaDialect:
     def _attach_interceptors(self) -> None:
         broker = self._broker
         if broker.authorizer is not None:
-            from ottla.dialects.kafka.authorization import Authorization
-
             self.router.admission.attach(Authorization(), fast_path=False)  # Produce and Fetch check their own topics
         retries = TaskRetries(ProblemKind.METADATA, broker.health, broker.timers, broker.clock, _log)
         # Watchers run during replay, which a failed import must not interrupt.
@@ -56,8 +56,6 @@ class KafkaDialect:
 
     def _start_throttling(self) -> None:
         if self._broker.image.client_quotas and not self._is_throttling:
-            from ottla.dialects.kafka.throttling import Throttling
-
             self.router.admission.attach(Throttling(self._broker))
             self._is_throttling = True
 

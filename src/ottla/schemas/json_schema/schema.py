@@ -14,6 +14,7 @@ from ottla.schemas.json_schema.nodes import Schema
 from ottla.schemas.json_text import bounded_number, compact, dump, is_deeper, refuse_constant, refuse_merged_keys, shown
 from ottla.schemas.limits import MAX_VALUE_DEPTH
 from ottla.schemas.model import Incompatibility, InvalidValue, ParsedSchema, Source
+lazy from ottla.schemas.json_schema.validation import validate
 
 _TOO_DEEP: Final = f"the value is nested more than {MAX_VALUE_DEPTH} levels deep"
 
@@ -40,8 +41,6 @@ class JsonSchema(ParsedSchema):
         return _read(payload, _finite)
 
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
-        from ottla.schemas.json_schema.validation import validate  # a registry never needs its library
-
         try:
             text = compact(value, other=_plain)
             refuse_merged_keys(text)

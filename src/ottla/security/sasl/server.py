@@ -16,6 +16,7 @@ from ottla.security.sasl.exchange import ServerExchange
 from ottla.security.sasl.oauthbearer import OAuthBearerServer
 from ottla.security.sasl.plain import PlainServer
 from ottla.security.sasl.scram import HASHES, CredentialStore, ScramServer
+lazy from ottla.security.sasl.jwt_validation import SignedTokenValidator, UnsignedTokenValidator
 
 _log = logging.getLogger(__name__)
 
@@ -158,8 +159,6 @@ def checks_signatures(config: BrokerConfig) -> bool:
 def _load_oauthbearer(
     config: BrokerConfig, listener: str, options: Mapping[str, str], clock: Clock, max_session_ms: int
 ) -> ServerMechanism:
-    from ottla.security.sasl.jwt_validation import SignedTokenValidator, UnsignedTokenValidator
-
     if checks_signatures(config):
         if unused := [name for name in options if name.startswith("unsecuredValidator")]:
             _log.warning("sasl.jaas.config: listener %s ignores %s for signed tokens", listener, ", ".join(unused))

@@ -10,6 +10,7 @@ import os
 import sys
 from contextlib import suppress
 from typing import Final
+lazy import fcntl
 
 from ottla.storage.fs.links import is_file_at
 
@@ -66,8 +67,6 @@ def hold_directory(lock_path: str) -> int | None:
     """
     if sys.platform == "win32" or os.path.basename(lock_path) != LOCK_FILE:
         return -1
-    import fcntl
-
     descriptor = os.open(os.path.dirname(lock_path) or os.curdir, os.O_RDONLY | os.O_CLOEXEC)
     with suppress(OSError):  # NFS cannot lock directories
         try:

@@ -16,6 +16,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.partitions.registry import PartitionRegistry
+lazy from ottla.storage.journal.replay import is_waiting, replay_journal
 
 _log = logging.getLogger(__name__)
 
@@ -51,8 +52,6 @@ class Journals:
                 self._replay(directory, FILE_NAME, has_topic)
 
     def _replay(self, directory: LocalLogDirectory, name: str, has_topic: Callable[[TopicId], bool] | None) -> None:
-        from ottla.storage.journal.replay import is_waiting, replay_journal  # not needed after a clean shutdown
-
         filesystem, path = self._context.filesystem, f"{directory.path}/{name}"
         if name != FILE_NAME and not is_waiting(filesystem, path):
             message = f"{path} may hold acknowledged records; apply it with `ottla storage repair`, or delete it"

@@ -14,6 +14,9 @@ from ottla.schemas.model import InvalidSchema, SchemaType
 from ottla.tables.errors import Unfit
 from ottla.tables.extra import require_extra
 from ottla.tables.formats.readers import FormatReader, PlainReader, TypedReader
+lazy from ottla.schemas.protobuf.indexes import read_indexes
+lazy from ottla.tables.formats.avro import AvroReader
+lazy from ottla.tables.formats.protobuf import ProtobufReader
 
 type Finder = Callable[[bytes], tuple[FormatReader, bytes]]
 """Takes what follows the schema id, and returns its reader and the payload for that."""
@@ -69,8 +72,6 @@ class RegisteredReaders:
 
     def _avro(self, schema: Any) -> TypedReader:
         require_extra("fastavro")
-        from ottla.tables.formats.avro import AvroReader
-
         if schema.root.type == "bytes":  # Confluent's format has no length before such a value
             return PlainReader(pa.binary())
         return AvroReader(schema, self._latest if isinstance(self._latest, AvroReader) else None)
@@ -79,12 +80,8 @@ class RegisteredReaders:
 def _find_message(
     schema: Any, readers: dict[tuple[int, ...], FormatReader], payload: bytes
 ) -> tuple[FormatReader, bytes]:
-    from ottla.schemas.protobuf.indexes import read_indexes
-
     indexes, rest = read_indexes(payload)
     if indexes not in readers:
-        from ottla.tables.formats.protobuf import ProtobufReader
-
         try:
             readers[indexes] = ProtobufReader(schema.descriptor(schema.message_of(payload)))
         except KeyError:

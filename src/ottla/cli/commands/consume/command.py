@@ -3,7 +3,7 @@
 import sys
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -22,11 +22,20 @@ from ottla.client.requests.positions import END, READ_FROM, START, Anchor, Posit
 from ottla.clock import SystemClock
 from ottla.inputs.doubts import doubt
 from ottla.model import IsolationLevel
-
-if TYPE_CHECKING:
-    from ottla.cli.commands.consume.decoding import SchemaDecoder
-    from ottla.cli.common.formats import Writer
-    from ottla.search.filtering import RecordFilter
+lazy from ottla.cli.commands.consume.decoding import Registry, SchemaDecoder
+lazy from ottla.cli.commands.consume.group import GroupReader
+lazy from ottla.cli.commands.consume.selecting import RecordSelector
+lazy from ottla.cli.commands.consume.share import ShareReader
+lazy from ottla.cli.commands.consume.standalone import ReadRange, StandaloneReader
+lazy from ottla.cli.common.client_config import client_properties, is_given
+lazy from ottla.cli.common.formats import Writer, format_writer, value_writer, write_json
+lazy from ottla.cli.common.local_proto import load_messages
+lazy from ottla.cli.common.schema_registry import registry_client
+lazy from ottla.client.consumer.fetch_settings import FetchSettings
+lazy from ottla.client.group.membership import GroupSettings
+lazy from ottla.config.offset_reset import OffsetReset
+lazy from ottla.search.errors import SearchError
+lazy from ottla.search.filtering import RecordFilter
 
 COMMIT_INTERVAL_MS: Final = 1000
 DEFAULT_POSITIONS: Final = {Anchor.START: "earliest", Anchor.END: "latest", Anchor.TIME: "by_duration:PT0S"}
@@ -143,12 +152,6 @@ def consume(
              %k key  %K its size  %s value  %S its size  %h headers  %% percent
              \\n newline  \\t tab  \\0 zero byte  \\xHH any byte  \\\\ backslash
     """
-    from ottla.cli.commands.consume.selecting import RecordSelector
-    from ottla.cli.commands.consume.standalone import ReadRange, StandaloneReader
-    from ottla.cli.common.client_config import client_properties, is_given
-    from ottla.client.consumer.fetch_settings import FetchSettings
-    from ottla.client.group.membership import GroupSettings
-
     if sum((template is not None, is_json, with_keys or with_headers)) > 1:
         raise click.UsageError("--format, --json and --keys/--headers are mutually exclusive")
     if template is not None and is_given("delimiter"):
@@ -173,8 +176,6 @@ def consume(
         decoder, matching, suggests_decoding=decoder is None and is_read_as_text, is_following=until is None
     )
     if share_group is not None:
-        from ottla.cli.commands.consume.share import ShareReader
-
         _check_share_options(share_group)
         selector.committing_group, selector.is_share_group = share_group, True
         run(selector.reporting(ShareReader(bootstrap, share_group, write, count, selector, is_quiet=quiet).run(topics)))
@@ -191,8 +192,6 @@ def consume(
     )
     if group_id := properties.get("group.id"):
         if not partitions and reset is not None and (until is None or group is not None):
-            from ottla.cli.commands.consume.group import GroupReader
-
             member = properties.group_settings(
                 GroupSettings(group_id=group_id, enable_auto_commit=True, auto_commit_interval_ms=COMMIT_INTERVAL_MS)
             )
@@ -221,10 +220,6 @@ def _decoder(
 ) -> SchemaDecoder | None:
     if proto is None and not uses_registry:
         return None
-    from ottla.cli.commands.consume.decoding import Registry, SchemaDecoder
-    from ottla.cli.common.local_proto import load_messages
-    from ottla.cli.common.schema_registry import registry_client
-
     registry = Registry(registry_client(), context=context, prefixed_bytes=prefixed_bytes) if uses_registry else None
     return SchemaDecoder(registry, {} if proto is None else load_messages(proto))
 
@@ -236,9 +231,6 @@ def _filter(text: str | None, part: str | None, where: tuple[str, ...]) -> Recor
         return None
     if text == "" or not all(map(str.strip, where)):  # as from an unset variable, which must not select everything
         raise click.UsageError("--filter and --where must not be empty")
-    from ottla.search.errors import SearchError
-    from ottla.search.filtering import RecordFilter
-
     try:
         matching = RecordFilter(text or "", part or "", *where)
     except SearchError as error:
@@ -262,8 +254,6 @@ def _check_names(matching: RecordFilter) -> None:
 
 
 def _check_share_options(group_id: str) -> None:
-    from ottla.cli.common.client_config import is_given
-
     if not group_id.strip():
         raise click.BadParameter("the group id must not be empty", param_hint="--share-group")
     if any(map(is_given, ("group", "protocol", "partitions", "until"))):
@@ -279,8 +269,6 @@ def _check_share_options(group_id: str) -> None:
 
 def _start_of(reset: str) -> Position:
     """Return the position that is equivalent to an `auto.offset.reset` policy."""
-    from ottla.config.offset_reset import OffsetReset
-
     if reset.startswith("by_duration"):
         return Position(Anchor.TIME, OffsetReset(reset, SystemClock().wall_ms).timestamp_ms() or 0)
     return END if reset == "latest" else START
@@ -289,8 +277,6 @@ def _start_of(reset: str) -> Position:
 def _writer(
     template: str | None, null: bytes, delimiter: bytes, *, is_json: bool, is_hex: bool, keys: bool, headers: bool
 ) -> Writer:
-    from ottla.cli.common.formats import format_writer, value_writer, write_json
-
     if is_json:
         return partial(write_json, delimiter=delimiter)
     is_terminal = sys.stdout.isatty()

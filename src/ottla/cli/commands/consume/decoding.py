@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ottla.cli.common.output import warn
 from ottla.client.registry.client import RegistryClient, context_prefix
@@ -15,9 +15,7 @@ from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidValue, SchemaType
 from ottla.search.decoding import may_name_schema
 from ottla.search.parts import Part
-
-if TYPE_CHECKING:
-    from ottla.cli.common.local_proto import LocalMessage
+lazy from ottla.cli.common.local_proto import LocalMessage
 
 MAX_WARNINGS: Final = 100
 

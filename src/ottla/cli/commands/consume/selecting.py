@@ -3,7 +3,7 @@
 import asyncio
 import shlex
 from collections.abc import Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ottla.cli.common.output import FAILED, Refused, count_text, say_error, warn
 from ottla.inputs.doubts import Doubt, doubt
@@ -11,11 +11,10 @@ from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.search.errors import Unexaminable
 from ottla.search.unexamined import Unexamined, UnexaminedRecord
-
-if TYPE_CHECKING:
-    from ottla.cli.commands.consume.decoding import SchemaDecoder
-    from ottla.search.decoding import Decoder
-    from ottla.search.filtering import RecordFilter
+lazy from ottla.cli.commands.consume.decoding import SchemaDecoder
+lazy from ottla.search.decoding import Decoder, decoder_for, may_name_schema
+lazy from ottla.search.fields import Fields
+lazy from ottla.search.filtering import RecordFilter
 
 RECORDS_PER_YIELD: Final = 200
 
@@ -80,8 +79,6 @@ class RecordSelector:
         if self._decoder is None and self._filter is None:
             first = records[:limit]
             return SelectedRecords(first, len(first))
-        from ottla.search.decoding import decoder_for
-
         unwrapper = decoder_for(partition.topic, None, is_bounded=False)
         selected: list[Record] = []
         examined = 0
@@ -123,8 +120,6 @@ class RecordSelector:
     async def _matches(self, unwrapper: Decoder, shown: Record) -> bool:
         if self._filter is None:
             return True
-        from ottla.search.fields import Fields
-
         key, value = await unwrapper.decode(shown)
         if self._decoder is not None:
             self._decoder.note_problem(key, "key", shown.key)
@@ -167,8 +162,6 @@ class RecordSelector:
         )
 
     def _suggest_decoding(self, partition: TopicPartition, records: Sequence[Record]) -> None:
-        from ottla.search.decoding import may_name_schema
-
         if any(may_name_schema(record.value, record.headers, is_key=False) for record in records):
             self._suggests_decoding = False
             what = "print" if self._filter is None else "search and print"

@@ -4,7 +4,7 @@ import base64
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -12,10 +12,11 @@ from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, clus
 from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, run, say, say_error, warn
 from ottla.client.admin.rules import UnsafeChange, check_not_internal
 from ottla.inputs.doubts import is_strict
-
-if TYPE_CHECKING:
-    from ottla.cli.commands.erase.erasure import Erasure
-    from ottla.cli.commands.erase.keys import Keys
+lazy from ottla.cli.commands.erase.erasure import Erasure
+lazy from ottla.cli.commands.erase.keys import MAX_SIMILAR, Keys, key_name
+lazy from ottla.cli.commands.erase.likeness import key_text
+lazy from ottla.client.producer.producer import Producer, ProducerSettings
+lazy from ottla.mirror.side import Side
 
 TIMEOUT_SECONDS: Final = 600
 
@@ -63,12 +64,6 @@ def erase(
 
     Run it on a standby too. There it waits for the copied tombstones instead of writing any.
     """
-    # These would slow down all of `topics`.
-    from ottla.cli.commands.erase.erasure import Erasure
-    from ottla.cli.commands.erase.keys import Keys
-    from ottla.client.producer.producer import Producer, ProducerSettings
-    from ottla.mirror.side import Side
-
     if "" in texts:
         raise click.BadParameter("it is empty; for the empty key, use --key-hex ''", param_hint="--key")
     wanted = [text.encode("utf-8", "surrogateescape") for text in texts]
@@ -101,9 +96,6 @@ def _decode(texts: Sequence[str], decode: Callable[[str], bytes], option: str) -
 
 
 def _report(topic: str, keys: Keys, erasure: Erasure, *, needs_keys: bool, as_json: bool) -> int:
-    from ottla.cli.commands.erase.keys import key_name
-    from ottla.cli.commands.erase.likeness import key_text
-
     copies = _remaining_copies(erasure)
     if as_json:
         rows = [
@@ -138,8 +130,6 @@ def _report(topic: str, keys: Keys, erasure: Erasure, *, needs_keys: bool, as_js
 
 
 def _list_similar_keys(keys: Keys, announce: Callable[[str], None]) -> None:
-    from ottla.cli.commands.erase.keys import MAX_SIMILAR, key_name
-
     for key, similar in keys.similar.items():
         announce(
             f"{key_name(key)} may have values in another form. These keys were not erased, and may be other people's; "

@@ -18,6 +18,7 @@ from ottla.cli.common.output import Refused, count_text, say, warn
 from ottla.model import METADATA_PARTITION
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.logdir.directory import META_PROPERTIES, LocalLogDirectory
+lazy from ottla.engines.expected_logs import read_metadata
 
 _ALERT: Final = "OttlaBackupsMixed"
 
@@ -104,8 +105,6 @@ def _read_origins(repository: Repository, snapshots: list[Snapshot]) -> dict[Sna
 
 def _read_origin(repository: Repository, snapshot: Snapshot) -> Origin | None:
     """Fetch and replay a backup's metadata. If that fails, only warn: a damaged old backup must not stop a restore."""
-    from ottla.engines.expected_logs import read_metadata  # imports much of the broker
-
     filesystem = read_only_filesystem()
     with TemporaryDirectory() as target:
         if repository.fetch_files(snapshot, (META_PROPERTIES, str(METADATA_PARTITION)), target):

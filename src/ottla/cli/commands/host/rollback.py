@@ -24,6 +24,9 @@ from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING, SINGLE_CAP
 from ottla.engines.expected_logs import read_metadata
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.partitions.registry import directory_paths
+lazy from ottla.cluster.control.metadata_log import load_state
+lazy from ottla.cluster.database.sessions import Database
+lazy from ottla.cluster.limits import COMMAND_LIMITS
 
 
 def find_dynamic_settings(serve_arguments: Sequence[str]) -> list[str] | None:
@@ -42,10 +45,6 @@ def find_dynamic_settings(serve_arguments: Sequence[str]) -> list[str] | None:
 
 async def _read_cluster_metadata(database_url: str) -> MetadataState:
     """Unlike `open_services`, this never migrates the tables, which would be a poor start for a rollback."""
-    from ottla.cluster.control.metadata_log import load_state
-    from ottla.cluster.database.sessions import Database
-    from ottla.cluster.limits import COMMAND_LIMITS
-
     database = Database(database_url)
     try:
         async with database.session().use(COMMAND_LIMITS.scan_seconds) as connection:

@@ -14,6 +14,8 @@ from ottla.cli.common.options import (
     producer_settings,
 )
 from ottla.cli.common.output import DONE, Refused, count_text, print_json, print_line, run, say
+lazy from ottla.cli.commands.perf.latencies import figures_line
+lazy from ottla.cli.commands.perf.workloads import consume_load, measure_latency, produce_load
 
 
 @click.group()
@@ -76,9 +78,6 @@ def perf_produce(
     Latency is measured from send to acknowledgement, in ms. Runs of 2,000 records or more are sampled. Progress is
     printed on standard error every 5 seconds.
     """
-    from ottla.cli.commands.perf.latencies import figures_line
-    from ottla.cli.commands.perf.workloads import produce_load
-
     settings = producer_settings(max_request_size=max(1_048_576, size_bytes + 1024))
 
     async def work() -> int:
@@ -123,7 +122,6 @@ def perf_consume(topic: str, records: int | None, as_json: bool, bootstrap: str)
     --records is exact, whereas kafka-consumer-perf-test finishes its last poll and may count up to 499 more. Progress
     is printed on standard error every 5 seconds.
     """
-    from ottla.cli.commands.perf.workloads import consume_load
 
     async def work() -> int:
         count, size_bytes, seconds = await consume_load(bootstrap, topic, records, _progress_reporter(as_json=as_json))
@@ -206,8 +204,6 @@ def latency(topic: str, records: int, size_bytes: int, rate: float, acks: str, a
     Unlike kafka-e2e-latency, this sends at a fixed rate without waiting for the previous record, so a broker stall
     shows in the latency of every record that it delays.
     """
-    from ottla.cli.commands.perf.latencies import figures_line
-    from ottla.cli.commands.perf.workloads import measure_latency
 
     async def work() -> int:
         acknowledged, received = await measure_latency(bootstrap, topic, records, size_bytes, rate, acks)

@@ -14,6 +14,8 @@ from decimal import Decimal
 from functools import cache
 from typing import Any, Final, NamedTuple
 
+lazy from pydantic_core import SchemaValidator
+
 from ottla.inputs.doubts import Doubt
 from ottla.inputs.times import ExactTime, is_plausible_field
 from ottla.schemas.iso_times import parse_iso
@@ -274,8 +276,6 @@ def _check_format(text: str, format_: str) -> None:
 
 @cache
 def _model_reader(kind: str) -> Any:
-    from pydantic_core import SchemaValidator
-
     schema: Any = {"type": kind}
     return SchemaValidator(schema)
 

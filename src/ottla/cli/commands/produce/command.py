@@ -37,6 +37,12 @@ from ottla.client.admin.rules import check_written_by_hand
 from ottla.client.producer.producer import ACKS
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt
+lazy from ottla.cli.commands.produce.encoding import NoSchema, load_encoder, local_encoders
+lazy from ottla.cli.commands.produce.replay import Replayer
+lazy from ottla.cli.common.schema_registry import registry_client, registry_url
+lazy from ottla.cli.common.tables import require_tables
+lazy from ottla.client.registry.serializers import Encoding
+lazy from ottla.search.decoding import has_value_schema
 
 SUBJECT_SECONDS: Final = 2.0
 """How long plain input waits to learn whether its topic has a schema."""
@@ -146,8 +152,6 @@ def produce(
             f"--delimiter cannot be used with --input {form}" + "; see --separator" * (form == "csv")
         )
     if form == "parquet":
-        from ottla.cli.common.tables import require_tables
-
         if encoding is not None or null is not None:
             raise click.UsageError("--encoding and --null cannot be used with --input parquet")
         require_tables("pyarrow")
@@ -245,11 +249,6 @@ def _check_progress(files: Sequence[str], *, is_quiet: bool) -> Iterator[Callabl
 
 async def _conversion(topic: str, key_fields: Sequence[str], schemas: SchemaOptions, *, is_json: bool) -> Conversion:
     """JSON input may name its own schemas, so it needs no subject, and the registry only if it does name one."""
-    from ottla.cli.commands.produce.encoding import NoSchema, load_encoder, local_encoders
-    from ottla.cli.commands.produce.replay import Replayer
-    from ottla.cli.common.schema_registry import registry_client, registry_url
-    from ottla.client.registry.serializers import Encoding
-
     local = {} if schemas.proto is None else local_encoders(schemas.proto, schemas.decimal_mark)
     connect, encoders, missing = cache(registry_client), dict(local), {}
     for name, choice in (("key", schemas.key), ("value", schemas.value)):
@@ -269,9 +268,6 @@ async def _plain_value_doubt(topic: str) -> str | None:
     """Return the doubt about plain values, if a registry is configured and has a schema for the topic's values."""
     if client_properties().get("schema.registry.url") is None:
         return None
-    from ottla.cli.common.schema_registry import registry_client
-    from ottla.search.decoding import has_value_schema
-
     with suppress(click.ClickException, ValueError, OSError):  # plain values need no usable registry
         async with registry_client(max_retries=0) as registry:
             if await has_value_schema(registry, topic, SUBJECT_SECONDS):

@@ -8,6 +8,7 @@ import click
 
 from ottla.cli.commands.produce.csv_input import CsvOptions
 from ottla.cli.common.options import ProtoOptions, proto_options, registry_option, schema_type_option, with_options
+lazy from ottla.cli.common.client_config import is_given
 
 
 class SchemaChoice(NamedTuple):
@@ -72,8 +73,6 @@ def schema_options[F: Callable[..., Any]](command: F) -> F:
         decimal_mark: str | None,
         **arguments: Any,
     ) -> Any:
-        from ottla.cli.common.client_config import is_given
-
         if "" in (subject, key_subject):
             raise click.UsageError("--subject and --key-subject must not be empty")
         key = SchemaChoice(key_schema, key_subject, kind) if encode_key or key_schema or key_subject else None

@@ -27,6 +27,7 @@ from ottla.tables.printing import Spelling, json_texts
 from ottla.tables.raw_bytes import Verdict, verdicts_on
 from ottla.tables.sparse import WithoutAbsentNames, ambiguous_fields, options_for
 from ottla.tables.topic import METADATA_KEY
+lazy from ottla.tables.spellings import spelling_for
 
 BATCH_ROWS: Final = 1000
 BATCH_BYTES: Final = 4 * 1024 * 1024
@@ -220,8 +221,6 @@ class ParquetInput:
     def _parts(self, array: pa.Array, encoder: SchemaEncoder | None, *, is_value: bool = False) -> list[bytes | None]:
         """Return keys or values as JSON. Without a schema, text and bytes stay as they are."""
         if encoder is not None:
-            from ottla.tables.spellings import spelling_for  # needs the `schemas` extra
-
             texts = json_texts(array, spelling_for(*encoder.schema, is_export=self._is_export))
         elif array.type in (pa.string(), pa.large_string(), pa.binary()) and not (is_value and self._was_json):
             return list(array.cast(pa.binary()).to_pylist())

@@ -22,6 +22,7 @@ from ottla.cli.common.output import Refused, count_text
 from ottla.errors import MessageTooLarge
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.records.record import Headers
+lazy from ottla.cli.commands.produce.parquet_input import ParquetInput
 
 _JSON_BYTES_PER_BYTE: Final = len(r"\u0000")
 _JSON_ENVELOPE_BYTES: Final = 4096
@@ -95,8 +96,6 @@ class InputReader:
             async for runs in read_rows(stream, source, max_bytes, self.encoding, self.csv, is_checked=is_checked):
                 yield self._converted_rows(runs, common, conversion)
         elif self.form == "parquet":
-            from ottla.cli.commands.produce.parquet_input import ParquetInput
-
             file = ParquetInput(common, conversion, self.csv.dropped, keep_partition=self.keep_partition)
             for records in file.read(stream):
                 yield runs_of(records)

@@ -4,7 +4,7 @@ import asyncio
 import shlex
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack, suppress
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.cli.commands.produce.topic_rules import TOPIC_DEFAULTS, TopicRules
@@ -26,9 +26,8 @@ from ottla.errors import (
 )
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.inputs.times import ExactTime, format_time
-
-if TYPE_CHECKING:
-    from ottla.cli.commands.produce.key_placement import KeyPlacement
+lazy from ottla.cli.commands.produce.key_placement import KeyPlacement
+lazy from ottla.search.decoding import may_name_schema
 
 AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0
@@ -149,8 +148,6 @@ class TopicSender:
             may_be_compacted = self._rules.is_compacted or (not self._rules.is_known and None in run.values)
             if not (self.checks_keys and may_be_compacted and self._partition_count > 1):
                 return False
-            from ottla.cli.commands.produce.key_placement import KeyPlacement  # most topics need no consumer's code
-
             self._placement = KeyPlacement(self._admin, self._topic, self._partition_count)
         return await self._placement.may_miss(run)
 
@@ -179,8 +176,6 @@ class TopicSender:
             )
 
     def _check_schema_id(self, record: InputRecord, problem: str) -> None:
-        from ottla.search.decoding import may_name_schema
-
         if record.value is not None and not may_name_schema(record.value, record.headers, is_key=False):
             doubt(problem)
             self.plain_value_doubt = None

@@ -15,9 +15,9 @@ from ottla.inputs.doubts import Doubt
 from ottla.records.record import Headers
 from ottla.schemas.json_text import Number, bounded_number, compact, exact
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
+lazy from ottla.cli.commands.produce.csv_input import CsvRows
 
 if TYPE_CHECKING:
-    from ottla.cli.commands.produce.csv_input import CsvRows
     from ottla.cli.commands.produce.encoding import Columns, SchemaEncoder
     from ottla.cli.commands.produce.replay import Replayer
 

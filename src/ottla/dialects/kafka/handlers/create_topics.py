@@ -34,6 +34,7 @@ from ottla.protocol.messages.create_topics import (
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
+lazy from ottla.config.describe import ConfigSource
 
 QUOTA_ERROR_FROM_VERSION: Final = 6
 CONFIGS_FROM_VERSION: Final = 5
@@ -123,8 +124,6 @@ def _created(topic: TopicCreation, context: RequestContext) -> CreatableTopicRes
 
 def _configs(overrides: Mapping[str, str], broker: Broker) -> list[CreatableTopicConfigs]:
     """Return all settings of the new topic, with its overrides exactly as requested."""
-    from ottla.config.describe import ConfigSource  # too slow to import at startup
-
     return [
         CreatableTopicConfigs(
             name=entry.name,
