@@ -39,7 +39,7 @@ from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
 from ottla.client.producer.failures import Failures
 from ottla.client.producer.flushing import CLOSE_PATIENCE_SECONDS, wait_until_settled
 from ottla.client.producer.idempotence import Sequencing
-from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, RecordRouter, TopicQueues  # noqa: F401
+from ottla.client.producer.router import OutgoingRecord, RecordRouter, TopicQueues
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
 from ottla.client.runtime.at_exit import OpenProducer, exit_flush
