@@ -104,7 +104,7 @@ class MovedTimeLoop(asyncio.SelectorEventLoop):
         self._moving.is_moving = True
 
     async def shutdown_default_executor(self, *arguments, **options):
-        """Since Python 3.12, this has a timeout, which moved time would reach while the threads are ending."""
+        """This has a timeout, which moved time would reach while the threads are ending."""
         self._moving.is_moving = False
         await super().shutdown_default_executor(*arguments, **options)
 

@@ -6,9 +6,10 @@ wraps the library that we use.
 
 import random
 import struct
-import sys
 
 import cramjam
+import lz4.block
+import lz4.frame
 import pytest
 import zstandard
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -18,12 +19,6 @@ from ottla.errors import InvalidRecord
 from ottla.records.compression import Codec, deflate, inflate
 from ottla.records.lz4_frame import _inflate_block
 from tests.support.process import started
-
-HAS_LZ4 = sys.version_info < (3, 15)
-needs_lz4 = pytest.mark.skipif(not HAS_LZ4, reason="the lz4 package has no wheels for this Python")
-if HAS_LZ4:
-    import lz4.block
-    import lz4.frame
 
 SIZE_PREFIX_LOOKALIKE = b"a" * 65526 + bytes.fromhex("000000770f00000000000085a80000000000010d800000000000")
 """As the value of a record, its last LZ4 block also decodes as a size prefix followed by another block."""
@@ -59,9 +54,7 @@ def sample(seed, boundaries=BLOCK_BOUNDARIES):
     return head + generate(rng, rng.randint(1, 120))
 
 
-@pytest.mark.parametrize(
-    "codec", [Codec.GZIP, pytest.param(Codec.LZ4, marks=needs_lz4), Codec.ZSTD], ids=lambda codec: codec.name
-)
+@pytest.mark.parametrize("codec", [Codec.GZIP, Codec.LZ4, Codec.ZSTD], ids=lambda codec: codec.name)
 @pytest.mark.parametrize("seeds", [200, pytest.param(5000, marks=pytest.mark.soak)])
 def test_codecs_agree_with_other_libraries(codec, seeds):
     compress, decompress = ORACLES[codec]
@@ -72,7 +65,6 @@ def test_codecs_agree_with_other_libraries(codec, seeds):
 
 
 @pytest.mark.slow
-@needs_lz4
 def test_short_lz4_blocks_are_never_read_as_size_prefixed():
     compress, _ = ORACLES[Codec.LZ4]
     for seed in range(20_000):
@@ -80,7 +72,6 @@ def test_short_lz4_blocks_are_never_read_as_size_prefixed():
         assert inflate(Codec.LZ4, memoryview(compress(data))) == data, seed
 
 
-@needs_lz4
 def test_lz4_blocks_are_read_as_the_reference_library_reads_them():
     """Whole, truncated, corrupt and oversized blocks."""
 

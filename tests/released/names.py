@@ -5,7 +5,6 @@ import importlib
 import inspect
 import json
 import re
-from dataclasses import is_dataclass
 from pathlib import Path
 
 from click import Context
@@ -23,8 +22,6 @@ def parameters(function):
     """Return [name, kind, has a default] for each parameter, or None if there is no signature."""
     if isinstance(function, enum.EnumType):  # its signature is Python's own, and differs between versions
         return None
-    if inspect.isclass(function) and is_dataclass(function):  # Python 3.11.2 finds no parameters in a compiled one
-        return parameters(function.__init__)[1:]
     try:
         return [
             [p.name, p.kind.name, p.default is not p.empty] for p in inspect.signature(function).parameters.values()

@@ -27,7 +27,7 @@ def install(tmp_path, monkeypatch):
 
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     monkeypatch.setattr(extras, "build_kind", lambda: "pure")
-    monkeypatch.setattr(extras, "PathFinder", SimpleNamespace(find_spec=lambda name: name))
+    monkeypatch.setattr(extras, "find_spec", lambda name: name)
     return record
 
 
@@ -72,7 +72,7 @@ def test_a_tool_of_uv_keeps_its_other_extras(install, clone, tmp_path):
 
 def test_an_environment_without_pip_gets_a_command_of_uv(install, clone, monkeypatch):
     install({"url": clone.as_uri(), "dir_info": {}})
-    monkeypatch.setattr(extras, "PathFinder", SimpleNamespace(find_spec=lambda name: None))
+    monkeypatch.setattr(extras, "find_spec", lambda name: None)
     assert command("schemas") == ["uv", "pip", "install", "--python", sys.executable, f"{clone}[schemas]"]
 
 

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import tomllib
 from importlib import metadata
-from importlib.machinery import PathFinder
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -40,9 +40,7 @@ def install_advice(extra: str) -> str:
 def _installer(*, is_uv_tool: bool) -> list[str]:
     if is_uv_tool:
         return ["uv", "tool", "install", "--python", f"{sys.version_info.major}.{sys.version_info.minor}"]
-    # Not `importlib.util.find_spec`, which asks the import hooks. On Python 3.11, setuptools' hook would conclude that
-    # pip is running, and a later `import setuptools` in this process would get the wrong distutils.
-    if PathFinder.find_spec("pip") is None:  # as in an environment that uv has created
+    if find_spec("pip") is None:  # as in an environment that uv has created
         return ["uv", "pip", "install", "--python", sys.executable]
     return [sys.executable, "-m", "pip", "install"]  # the `pip` on the PATH may belong to another environment
 

@@ -23,7 +23,7 @@ _YEAR: Final = frozenset("YyGcx")
 _WITHIN_YEAR: Final = frozenset("mbBdjUWV")
 _HOUR: Final = frozenset("HIcX")
 _PORTABLE: Final = frozenset("aAbBcdfGHIjmMpSuUVwWxXyYz%")
-"""The directives of Python 3.11. Later versions add some, such as `%T`, which the sets above lack."""
+"""The directives that the sets above account for. Python has further ones, such as `%T`."""
 _MONTH: Final = "mbB"
 _WEEKDAY: Final = "aAuw"
 _DAY: Final = _WEEKDAY + "dj"

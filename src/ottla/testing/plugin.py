@@ -63,8 +63,7 @@ class _UnknownIniOptions:
 def _stop_rewriting_ottla(manager: pytest.PytestPluginManager) -> None:
     """pytest rewrites the assertions of every package that has a plugin, and has no public way to exempt one.
 
-    That parses each module again when it is first imported, which is slow. On a broker's or client's thread it can also
-    raise `SystemError`, because some releases of Python 3.11 and 3.12 cannot build syntax trees in two threads at once.
+    That parses each module again when it is first imported, which is slow.
     """
     if isinstance(packages := getattr(manager.rewrite_hook, "_must_rewrite", None), set):
         packages.discard("ottla")

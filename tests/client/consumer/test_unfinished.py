@@ -403,14 +403,6 @@ for record in consumer:
 """
 
 
-INTERRUPTED_IS_ALIVE = """
-import sys, threading
-if sys.version_info < (3, 13):  # what Ctrl-C during `is_alive` does; the interpreter then skips its threading shutdown
-    threading.main_thread()._tstate_lock.release()
-    threading.main_thread()._stop()
-"""
-
-
 INTERRUPTED_SHUTDOWN = """
 import signal, threading
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -419,9 +411,7 @@ threading._register_atexit(signal.raise_signal, signal.SIGINT)  # where a thread
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "before", ["", INTERRUPTED_IS_ALIVE, INTERRUPTED_SHUTDOWN], ids=["plain", "Ctrl-C in is_alive", "Ctrl-C at exit"]
-)
+@pytest.mark.parametrize("before", ["", INTERRUPTED_SHUTDOWN], ids=["plain", "Ctrl-C at exit"])
 def test_an_exit_handler(address, topic, before):
     subprocess.run([sys.executable, "-c", before + EXIT_HANDLER, address, topic], check=True, timeout=100)
     assert committed(address, topic) == UNFINISHED

@@ -32,7 +32,7 @@ from ottla.client import sync
 sync.shared_loop()
 """
 
-# In these three, the main thread still counts as alive after the exit handlers (under gevent, from Python 3.13 on).
+# In these three, the main thread still counts as alive after the exit handlers.
 UNDER_GEVENT = f"""
 from gevent import monkey
 monkey.patch_all()

@@ -309,7 +309,6 @@ async def test_a_context_variable_does_not_reach_the_next_record(script):
     assert str(seen) == str([(1, None)] * 4)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks are new in Python 3.12")
 def test_an_abandoned_handler_is_cancelled_on_a_loop_with_eager_tasks(ottla_broker):
     async def main():
         asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)

@@ -3,7 +3,6 @@
 The hosts share a bridge in a further namespace and have no route to anything else. See also `requirements.py`.
 """
 
-import ctypes
 import os
 import subprocess
 import tempfile
@@ -40,11 +39,11 @@ class Network:
     def on(self, host):
         """The sockets, threads and processes that this thread creates meanwhile belong to the host."""
         with Path("/proc/thread-self/ns/net").open() as own, Path("/run/netns", self._prefix + host).open() as wanted:
-            _enter(wanted)
+            os.setns(wanted)
             try:
                 yield
             finally:
-                _enter(own)
+                os.setns(own)
 
     @contextmanager
     def dropping(self, sources, targets, only=""):
@@ -97,8 +96,3 @@ class Network:
     def _nft(self, rules):
         with self.on("switch"):
             subprocess.run(["nft", rules], check=True)
-
-
-def _enter(namespace):
-    if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):  # os.setns needs Python 3.12
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

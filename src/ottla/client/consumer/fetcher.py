@@ -7,7 +7,7 @@ poll of the idle ones.
 A broker returns a batch above that limit only for the first partition that has records (KIP-74). A request therefore
 names last the partitions that were served last. Within a fetch session the broker rotates them itself.
 
-Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
+Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning`.
 """
 
 import asyncio

@@ -12,7 +12,6 @@ tells the application to call `commit`, which settles the question. No set of cl
 import asyncio
 import inspect
 import signal
-import sys
 import threading
 from collections.abc import Iterator
 from operator import length_hint
@@ -96,12 +95,9 @@ def has_thread_finished() -> bool:
 def _is_exiting() -> bool:
     """Return whether the interpreter shuts down. Ctrl-C can keep it from setting either of the two flags.
 
-    Both are private, so a Python that lacks one gets the safe answer: the last result is not committed.
+    The second is private, so a Python that lacks it gets the safe answer: the last result is not committed.
     """
-    main = threading.main_thread()
-    # Before Python 3.13, `is_alive` must not be called: Ctrl-C during that call marks the thread as stopped for good.
-    is_stopped = not main.is_alive() if sys.version_info >= (3, 13) else vars(main).get("_is_stopped", True)
-    return bool(is_stopped or vars(threading).get("_SHUTTING_DOWN", True))
+    return not threading.main_thread().is_alive() or bool(vars(threading).get("_SHUTTING_DOWN", True))
 
 
 def _is_in_signal_handler() -> bool:

@@ -6,7 +6,7 @@ closes on a timeout or an invalid response. Broker selection and retries belong 
 A broker serves a connection's requests one after another, and none while it throttles the client. So a request's
 timeout starts again with each response to an earlier request, and when throttling ends.
 
-Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
+Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning`.
 """
 
 import asyncio

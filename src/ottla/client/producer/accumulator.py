@@ -174,7 +174,7 @@ class Accumulator:
     def wait_for_memory(self) -> Awaitable[object]:
         """Wait until a batch releases its memory.
 
-        This is no coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
+        This is no coroutine function, because cancelling a compiled one emits a `DeprecationWarning`.
         """
         self._memory_released.clear()
         return self._memory_released.wait()

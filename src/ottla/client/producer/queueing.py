@@ -139,7 +139,7 @@ class QueueingProducer(Producer):
 
     async def _flush_at_exit(self) -> str | None:
         """Flush for as long as that makes progress. If it times out, return what was in its way."""
-        uncaught = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)  # the latter in Python 3.11
+        uncaught = getattr(sys, "last_exc", None)
         try:
             with self._wait_notice.in_cleanup(uncaught):
                 async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):

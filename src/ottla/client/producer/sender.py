@@ -5,7 +5,7 @@ sequence numbers keep retries ordered and free of duplicates (KIP-98); without i
 flight. `Readiness` obtains leaders, connections and the producer id in the background.
 `BatchCompletion` acts on the result of each batch.
 
-Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
+Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning`.
 """
 
 import asyncio

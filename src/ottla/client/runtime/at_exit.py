@@ -160,8 +160,8 @@ class _Handler:
     have run, while the background loop's daemon thread is still alive. It also drops a handler that was registered too
     late to be called, as when an exit handler imports this module.
 
-    The state of the main thread cannot tell whether the process is exiting. It still counts as alive under gevent from
-    Python 3.13 on, and after Ctrl-C in the wait for a thread pool. So a process that drops its own handlers early,
+    The state of the main thread cannot tell whether the process is exiting. It still counts as alive under gevent,
+    and after Ctrl-C in the wait for a thread pool. So a process that drops its own handlers early,
     with `atexit._clear`, also counts as exiting. That makes `enqueue` slow, but loses nothing.
     """
 
