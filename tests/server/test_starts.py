@@ -13,7 +13,6 @@ import socket
 import tarfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import pytest
@@ -55,7 +54,7 @@ class Start(NamedTuple):
     make: Callable[[Path], object]
     refusal: str | None = None
     records: int = RECORDS
-    settings: Mapping[str, str] = MappingProxyType({})
+    settings: Mapping[str, str] = frozendict()
     why: str = ""
     """Why it is not what Kafka does, where it is not."""
     error: type[KafkaError] | None = None

@@ -1,7 +1,6 @@
 """Dicts that know the name of their type. Two kinds of event may have the same fields, and differ only in that name."""
 
 from collections.abc import Collection, Iterable, Mapping
-from types import MappingProxyType
 from typing import Any
 
 from ottla.schemas.json_text import shortened
@@ -38,7 +37,7 @@ class ModelRecord(dict[str, Any]):
     names: tuple[str, ...] = ()
     rivals: Collection[str] = ()
     twins: Collection[str] = ()
-    tags: Mapping[str, Collection[object]] = MappingProxyType({})
+    tags: Mapping[str, Collection[object]] = frozendict()
     preset: Collection[str] = ()
 
     @property

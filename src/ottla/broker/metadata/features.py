@@ -3,8 +3,6 @@
 The values are those found in directories written by Kafka 4.4.0.
 """
 
-from collections.abc import Mapping
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 METADATA_VERSION: Final = "metadata.version"
@@ -29,7 +27,7 @@ class FeatureRange(NamedTuple):
     max_level: int
 
 
-SUPPORTED_FEATURES: Final[Mapping[str, FeatureRange]] = MappingProxyType(
+SUPPORTED_FEATURES: Final = frozendict(
     {
         METADATA_VERSION: FeatureRange(7, 33),
         ELIGIBLE_LEADER_REPLICAS: FeatureRange(0, 1),
@@ -41,7 +39,7 @@ SUPPORTED_FEATURES: Final[Mapping[str, FeatureRange]] = MappingProxyType(
     }
 )
 
-FORMAT_LEVELS: Final[Mapping[str, int]] = MappingProxyType(
+FORMAT_LEVELS: Final = frozendict(
     {
         METADATA_VERSION: 33,
         ELIGIBLE_LEADER_REPLICAS: 1,

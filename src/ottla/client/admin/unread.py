@@ -6,7 +6,6 @@ The counts are of offsets, so like lag they include transaction markers and comp
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from ottla.acls import Operation
@@ -46,7 +45,7 @@ class RequiredGroup(NamedTuple):
     unread: int | None = None
     has_offsets: bool | None = None
     error: KafkaError | None = None
-    missed: Mapping[TopicPartition, int] = MappingProxyType({})
+    missed: Mapping[TopicPartition, int] = frozendict()
     deleted_before_start: int = 0
     """The deleted offsets of partitions without a commit. They may be older than the requirement, so not missed."""
 

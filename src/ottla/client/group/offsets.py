@@ -4,7 +4,6 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from ottla.client.errors import raise_error
@@ -119,7 +118,7 @@ async def commit_offsets(
     link: CoordinatorLink,
     offsets: Mapping[TopicPartition, OffsetAndMetadata],
     identity: MemberIdentity = NON_MEMBER,
-    topic_ids: Mapping[TopicPartition, TopicId] = MappingProxyType({}),
+    topic_ids: Mapping[TopicPartition, TopicId] = frozendict(),
 ) -> CommitResults:
     """Commit offsets and return each partition's error or None. Raises errors of the whole request.
 
