@@ -143,7 +143,7 @@ def record_bytes(records: dict[str, Json], variables: Variables) -> bytes:
     return bytes(buffer)
 
 
-_MISSING = object()
+_MISSING = sentinel("_MISSING")
 
 
 def find_at(node: Json, pointer: str) -> Json:

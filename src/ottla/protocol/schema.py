@@ -25,7 +25,7 @@ from ottla.protocol.filling import set_fields
 ZERO_UUID: Final = bytes(16)
 NO_TAG: Final = -1
 UNBOUNDED: Final = 1 << 16
-OWN: Final = object()
+OWN = sentinel("OWN")
 """Marks a default (an empty list or a default struct) that is created per instance."""
 
 _SECRET_FIELDS: Final = frozenset({"auth_bytes", "hmac", "salted_password", "server_key", "stored_key"})

@@ -4,9 +4,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final, Self
+from typing import Any, Self
 
-ABSENT: Final = object()
+ABSENT = sentinel("ABSENT")
 """In a column of values, a record that leaves the field out."""
 
 
