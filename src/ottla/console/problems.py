@@ -4,7 +4,6 @@ from typing import Final, NamedTuple
 
 from ottla import errors
 from ottla.client.admin.offset_reset import ResetRefused
-from ottla.client.admin.rules import UnsafeChange
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.inputs.doubts import Refusal
 from ottla.inputs.times import InvalidTime
@@ -27,7 +26,6 @@ EXPECTED: Final = (
     SearchError,
     ResetRefused,
     Refusal,
-    UnsafeChange,
     InvalidTime,
     EncodeError,
     TimeoutError,

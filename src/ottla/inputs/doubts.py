@@ -4,7 +4,8 @@ Report a doubt before acting on the input. A command or a form then stops, unles
 If the user has, or if a program calls the client, the first doubt of each kind is a warning.
 
 A doubt must never stop a correct script. So report one only if the input would lose, skip or change data, and is rarely
-meant. If nobody can have meant the input, raise `Refusal` instead, which nothing confirms.
+meant. If the harm is so great that a general `--no-strict` must not cover it, call `doubt_unless_forced`.
+If nobody can have meant the input, raise `Refusal` instead, which nothing confirms.
 A doubt is about what the user typed. Code that copies stored data does so within `only_warning`.
 """
 
@@ -34,15 +35,22 @@ class Doubts:
     """Decides what doubts do. By default, the first doubt of each kind is passed to `warn`.
 
     An unconfirmed command passes `way_on`, the advice on how to confirm. Every doubt is then raised as an error that
-    ends with it. A command also passes `has_options`, so that its doubts name the option that is the remedy.
+    ends with it. A command also passes `has_options`, so that its doubts name the option that is the remedy, and
+    `is_forced` if its user has given --force.
     """
 
     def __init__(
-        self, warn: Callable[[str], None] = _log.warning, *, way_on: str | None = None, has_options: bool = False
+        self,
+        warn: Callable[[str], None] = _log.warning,
+        *,
+        way_on: str | None = None,
+        has_options: bool = False,
+        is_forced: bool = False,
     ) -> None:
         self._warn = warn
         self._way_on = way_on
         self._has_options = has_options
+        self._is_forced = is_forced
         self._reported: set[str] = set()
 
     def report(self, problem: str, kind: str | None = None, *, option: str = "") -> None:
@@ -76,6 +84,16 @@ def doubt(problem: str, kind: str | None = None, *, option: str = "") -> None:
     `option` is a remedy that applies only on the command line, such as "select with --partition".
     """
     Doubts().report(problem, kind, option=option)
+
+
+def doubt_unless_forced(problem: str) -> None:
+    """Report a doubt that only a command's --force confirms. Where there is no such option, raise `Refusal`."""
+    rule = _APPLIED.get(None)
+    if rule is None or not rule._has_options:
+        raise Refusal(problem)
+    if not rule._is_forced:
+        raise Doubt(f"{problem} (--force continues anyway)")
+    rule.report(problem)
 
 
 def one_value_each(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:

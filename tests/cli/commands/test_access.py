@@ -80,11 +80,9 @@ def test_mistakes_are_usage_errors(ottla):
     for line, hint in {
         "acls add ann read": "--topic",
         "acls add ann raed --cluster": "describe-configs",
-        "acls add ann read --cluster --host localhost": "IP address",
         "acls delete --allow": "--all",
         "acls delete ''": "empty",
         "acls explain ann read --topic a --topic b": "exactly one",
-        "users set ann": "password",
         "quotas set producer_byte_rate=1": "--user",
         "quotas set --user ann producer_byte_rate=nan": "positive number",
         "quotas set --user ann producer_rate=1": "producer_byte_rate",
@@ -137,7 +135,7 @@ def test_a_denial_that_cannot_match_is_refused(ottla):
         "ann read --topic a --host 0.0.0.0",
         "ann read --cluster",
     ):
-        assert "--force" in ottla(f"acls add {words} --deny", 2)
+        assert "--force" in ottla(f"acls add {words} --deny --no-strict", 1)
     assert ottla("acls list --json") == []
     ottla("acls add 'CN=*.shop,O=shop' read write --topic a --group 'my group' --deny --host 0.0.0.0/0")
     assert "not a wildcard" in ottla("acls add ann read --topic 'pay*'", 1)
@@ -163,8 +161,14 @@ def test_a_name_with_colons_is_a_user(ottla):
 def test_a_password_change_that_leaves_the_old_password_is_refused_or_reported(ottla):
     ottla("users set ann", stdin=b"old")
     for name in ("User:ann", "'ann '"):
-        ottla(f"users set {name}", 2, b"new")
+        assert "--force" in ottla(f"users set {name} --no-strict", 1, b"new")
     assert "SCRAM-SHA-256 password of ann stays valid" in ottla("users set ann -m SCRAM-SHA-512", stdin=b"new")
+
+
+def test_no_option_confirms_an_empty_or_unexpanded_password(ottla):
+    assert "one line" in ottla("users set ann --force", 1)
+    assert "not expanded" in ottla("users set ann --force", 1, b"${env:SECRET}")
+    assert ottla("users list --json") == []
 
 
 def test_internal_topics_are_changed_only_by_force(ottla):
@@ -181,7 +185,8 @@ def test_internal_topics_are_changed_only_by_force(ottla):
         "configs set topic _schemas cleanup.policy=compact,delete",
         "topics delete _schemas",
     ):
-        assert "internal topic" in ottla(line, 2)
+        assert "internal topic" in ottla(line, 1)
+        assert ottla(f"{line} --no-strict", 1).endswith("(--force continues anyway)\n")
         ottla(f"{line} --force")
 
 

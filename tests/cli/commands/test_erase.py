@@ -108,7 +108,7 @@ def test_unsuitable_topics_and_keys_are_refused(broker, erase, ottla):
     assert (result.code, values(broker)) == (1, [b"secret", b"kept"])
     assert "is not compacted" in result.err
     assert {erase(*words).code for words in [(), ("--key", ""), ("--key-hex", "f"), ("--key-base64", "é")]} == {2}
-    assert "internal topic" in ottla("topics", "erase", "_schemas", "--key", "a", "-b", broker.address).err
+    assert "internal topic" in ottla("topics", "erase", "_schemas", "--key", "a", "--force", "-b", broker.address).err
 
 
 @pytest.mark.parametrize("configs", [COMPACT, OWN], ids=["inherited", "own"])

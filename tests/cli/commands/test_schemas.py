@@ -142,7 +142,7 @@ def test_a_permanent_deletion_needs_force(ottla):
 
     for file in ("order.avsc", "order2.avsc"):
         ottla(f"schemas register s {file}")
-    assert ottla("schemas delete s --permanent").code == 2
+    assert ottla("schemas delete s --permanent --no-strict").code == 1
     assert ottla("schemas delete s --permanent --dry-run").out == "s with 2 versions would be deleted permanently\n"
     assert ottla("schemas delete s latest").out == "s version 2 deleted\n"
     assert versions() == [(1, False), (2, True)]

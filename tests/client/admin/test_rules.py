@@ -3,8 +3,9 @@
 import pytest
 
 from ottla.client import Admin, Producer, ProducerSettings
-from ottla.client.admin.rules import UnsafeChange, abort_transaction, check_topic_settings
+from ottla.client.admin.rules import abort_transaction, check_topic_settings
 from ottla.errors import InvalidTxnState
+from ottla.inputs.doubts import Refusal
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 
@@ -15,7 +16,7 @@ from tests.simulation.applications.scripted import staged
 def test_the_state_of_share_groups_may_neither_expire_nor_be_compacted(change):
     safe = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
     check_topic_settings("__share_group_state", safe)
-    with pytest.raises(UnsafeChange, match=f"without {next(iter(change))}="):
+    with pytest.raises(Refusal, match=f"without {next(iter(change))}="):
         check_topic_settings("__share_group_state", safe | change)
 
 

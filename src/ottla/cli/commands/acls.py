@@ -34,7 +34,6 @@ from ottla.cli.common.output import (
     say,
     warn,
 )
-from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
@@ -153,7 +152,6 @@ def acls() -> None:
 @click.option("--prefixed", is_flag=True, help="Treat the names as prefixes.")
 @click.option("--deny", is_flag=True, help="Deny instead of allowing. A denial overrides every other ACL.")
 @click.option("--host", default=WILDCARD, help="Only from this IP address or CIDR range.")
-@force_option
 @json_option
 @bootstrap_option
 def add(
@@ -163,13 +161,12 @@ def add(
     prefixed: bool,
     deny: bool,
     host: str,
-    force: bool,
     as_json: bool,
     bootstrap: str,
 ) -> None:
     """Allow or deny each OPERATION on each resource. The name `*` covers all resources of a type.
 
-    A denial that could never match is refused, and such a grant is a likely mistake; see --strict.
+    An ACL that could never match is a likely mistake. If it is a denial, only --force confirms it.
     """
     if not resources:
         raise click.UsageError("name a resource, for example with --topic, --group or --cluster")
@@ -183,8 +180,7 @@ def add(
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
-            with unless_forced(force):
-                await check_acls(admin, new)
+            await check_acls(admin, new)
             with only_warning():
                 return _report(await admin.acls.create(new, return_errors=True), "added", as_json=as_json)
 

@@ -27,7 +27,7 @@ from ottla.cli.common.output import (
     say,
     warn,
 )
-from ottla.cli.common.safety import force_option, unless_forced
+from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings
@@ -216,8 +216,7 @@ def _alter(
     as_json: bool,
 ) -> None:
     if resource.type is ResourceType.TOPIC:
-        with unless_forced(force):
-            check_topic_settings(resource.name, changes)
+        check_topic_settings(resource.name, changes)
     for name in _unknown_names(resource, changes):
         _report_unknown(name)
 

@@ -26,15 +26,15 @@ from ottla.cli.common.output import (
     run,
     say,
 )
-from ottla.cli.common.safety import force_option, unless_forced
+from ottla.cli.common.safety import force_option
 from ottla.cli.common.schema_registry import read_schema, registry_client, resolve_references, using
-from ottla.client.admin.rules import UnsafeChange
 from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.diff import diff_lines, readable_text
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, Verdict
 from ottla.client.requests.chunks import chunks
 from ottla.config.values import INT32_MAX
+from ottla.inputs.doubts import doubt_unless_forced
 from ottla.schemas.compatibility import Level
 from ottla.schemas.model import InvalidSchema
 
@@ -366,11 +366,6 @@ def diff(
 # ---- deleting
 
 
-def _check_reversible(is_permanent: bool) -> None:
-    if is_permanent:
-        raise UnsafeChange("after a permanent deletion, records that use these schemas cannot be decoded")
-
-
 async def _check_deletable(registry: RegistryClient, subject: str, numbers: Sequence[int]) -> None:
     """Raise `Refused` if the registry is known to refuse deleting these versions."""
     with suppress(RegistryError):  # not every registry or user can look these up
@@ -398,8 +393,8 @@ def delete(
     subject: str, version: int | str | None, permanent: bool, dry_run: bool, force: bool, as_json: bool, bootstrap: str
 ) -> None:
     """Delete SUBJECT, or one VERSION of it. Without --permanent, existing records can still be decoded."""
-    with unless_forced(force or dry_run):
-        _check_reversible(permanent)
+    if permanent and not dry_run:
+        doubt_unless_forced("after a permanent deletion, records that use these schemas cannot be decoded")
 
     async def work(registry: RegistryClient) -> int:
         if version is None:

@@ -34,7 +34,7 @@ from ottla.cli.common.output import (
     say,
     warn,
 )
-from ottla.cli.common.safety import force_option, number_among, unless_forced
+from ottla.cli.common.safety import force_option, number_among
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.health import ClusterHealth
@@ -118,9 +118,8 @@ def create(
 ) -> None:
     """Create topics."""
     settings = collect_settings(map(parse_setting, configs))
-    with unless_forced(force):
-        for name in names:
-            check_new_topic(name, settings)
+    for name in names:
+        check_new_topic(name, settings)
     if not force:
         if partitions is None and (number := number_among(names)):
             doubt(f"{number} is taken as the name of another topic; for a number of partitions, use --partitions")
@@ -393,8 +392,7 @@ def alter(
     changes: dict[str, str | None] = {**settings, **dict.fromkeys(unset)}
     if not changes:
         raise click.UsageError("nothing to change; give -c KEY=VALUE or -u KEY")
-    with unless_forced(force):
-        check_topic_settings(name, changes)
+    check_topic_settings(name, changes)
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
@@ -411,13 +409,11 @@ def alter(
 @topics.command(epilog=examples("ottla topics grow orders 6"))
 @click.argument("name")
 @click.argument("partitions", type=click.IntRange(1, MAX_PARTITIONS))
-@force_option
 @json_option
 @bootstrap_option
-def grow(name: str, partitions: int, force: bool, as_json: bool, bootstrap: str) -> None:
+def grow(name: str, partitions: int, as_json: bool, bootstrap: str) -> None:
     """Increase the partition count of NAME to PARTITIONS."""
-    with unless_forced(force):
-        check_not_internal(name, "growing")
+    check_not_internal(name, "growing")
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
@@ -437,9 +433,8 @@ def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -
 
     Deleting records that a required group has not read is a likely mistake.
     """
-    with unless_forced(force):
-        for name in names:
-            check_not_internal(name, "deleting")
+    for name in names:
+        check_not_internal(name, "deleting")
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:

@@ -8,9 +8,8 @@ import click
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import failed_rows, print_json, print_table, report_changes, run, warn
 from ottla.cli.common.passwords import read_password
-from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.rules import UnsafeChange, check_password, check_user_name
+from ottla.client.admin.rules import check_password, check_user_name
 from ottla.client.admin.users import DEFAULT_ITERATIONS, ScramMechanism
 from ottla.errors import KafkaError
 
@@ -40,7 +39,6 @@ def users() -> None:
     show_default=True,
     help="PBKDF2 iterations.",
 )
-@force_option
 @json_option
 @bootstrap_option
 def set_(
@@ -48,7 +46,6 @@ def set_(
     password_file: BinaryIO | None,
     mechanism: str | None,
     iterations: int,
-    force: bool,
     as_json: bool,
     bootstrap: str,
 ) -> None:
@@ -58,15 +55,11 @@ def set_(
     list. Only a salted hash is sent.
     """
     password = read_password(password_file)
-    try:
-        check_password(password)
-    except UnsafeChange as error:
-        raise click.UsageError(str(error)) from None
+    check_password(password)
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
-            with unless_forced(force):
-                await check_user_name(admin, name)
+            await check_user_name(admin, name)
             if mechanism is None:
                 await admin.users.set_password(name, password, iterations)
             else:

@@ -168,8 +168,11 @@ def strict_option[F: Callable[..., Any]](command: F, kind: type[click.Option] = 
     @wraps(command)
     def invoke(*, strict: bool, **arguments: Any) -> Any:
         is_forced = arguments["force"] if has_own_force else arguments.pop("force")
+        doubts = Doubts(
+            warn, way_on=way_on if strict and not is_forced else None, has_options=True, is_forced=is_forced
+        )
         try:
-            with Doubts(warn, way_on=way_on if strict and not is_forced else None, has_options=True).applied():
+            with doubts.applied():
                 return command(**arguments)
         except (Doubt, Refusal) as error:
             raise click.ClickException(str(error)) from None

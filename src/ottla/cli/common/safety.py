@@ -1,24 +1,12 @@
-"""Guards against slips in a command's arguments, and --force, which overrides `ottla.client.admin.rules`."""
+"""What commands share to catch a slip in their arguments."""
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import Final
 
 import click
 
-from ottla.client.admin.rules import UnsafeChange
-
-force_option: Final = click.option("--force", is_flag=True, help="Apply a change that is refused as a likely mistake.")
-
-
-@contextmanager
-def unless_forced(force: bool) -> Iterator[None]:
-    """Turn a failed check into a usage error, or ignore it with --force."""
-    try:
-        yield
-    except UnsafeChange as error:
-        if not force:
-            raise click.UsageError(f"{error} (--force applies it anyway)") from None
+force_option: Final = click.option("--force", is_flag=True, help="Confirm a likely mistake.")
+"""For a command that needs to know whether --force is given. All others get the option from `strict_option`."""
 
 
 def number_among(names: Sequence[str]) -> str | None:

@@ -20,7 +20,7 @@ from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.config.unexpanded import is_unexpanded
 from ottla.config.validators import PLAUSIBLE_LIMIT_BYTES
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
-from ottla.inputs.doubts import Refusal, doubt, one_value_each
+from ottla.inputs.doubts import Refusal, doubt, doubt_unless_forced, one_value_each
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.security.acl_checks import (
     host_problem,
@@ -46,10 +46,6 @@ _INTERNAL_STATE: Final = {
 }
 
 
-class UnsafeChange(Exception):
-    """A change was not sent, because it is almost certainly a mistake."""
-
-
 def parse_principal(text: str) -> str:
     """Return the principal for `TYPE:NAME` or a user name, which may have colons, as in `system:serviceaccount:a:b`.
 
@@ -59,7 +55,7 @@ def parse_principal(text: str) -> str:
 
 
 async def check_acls(admin: Admin, acls: Sequence[Acl]) -> None:
-    """Raise `UnsafeChange` for an invalid host or a denial that would leave access open, and doubt a useless grant.
+    """Doubt a useless grant. An invalid host, or a denial that would leave access open, needs --force.
 
     This knows the cluster's users, unlike the warnings of `Acls.create`, so call that within `only_warning`.
     Several operations may be combined with several resources, as long as each resource has one that applies.
@@ -67,11 +63,11 @@ async def check_acls(admin: Admin, acls: Sequence[Acl]) -> None:
     covered = {acl.resource for acl in acls if operation_problem(acl) is None}
     for acl in acls:
         if problem := host_problem(acl.host):
-            raise UnsafeChange(problem)
+            doubt_unless_forced(problem)
         if acl.permission is Permission.DENY:
             problem = name_problem(acl) or (None if acl.resource in covered else operation_problem(acl))
             if problem := problem or await _unmatched_principal(admin, acl.principal):
-                raise UnsafeChange(f"the denial would never match: {problem}")
+                doubt_unless_forced(f"the denial would never match: {problem}")
     problems = problems_among(acls)
     for acl in acls:
         for problem in problems(acl):
@@ -106,39 +102,46 @@ async def _has_custom_principals(admin: Admin) -> bool:
 
 
 async def check_user_name(admin: Admin, name: str) -> None:
-    """Raise `UnsafeChange` for a mistyped name: it would create a second user and leave the old password valid."""
+    """Require --force for a mistyped name: it would create a second user and leave the old password valid."""
     problem = user_problem(name)
     if problem and not await _is_user(admin, name):
-        raise UnsafeChange(problem)
+        doubt_unless_forced(problem)
 
 
 def check_password(password: str) -> None:
-    """Raise `UnsafeChange` for a password that clients could not be configured with."""
+    """Raise `Refusal` for a password that clients could not be configured with."""
     if not 0 < len(password.encode()) <= MAX_PASSWORD_BYTES or not set(password).isdisjoint("\0\r\n"):
-        raise UnsafeChange(f"the password must be one line of UTF-8 text with 1 to {MAX_PASSWORD_BYTES} bytes")
+        raise Refusal(f"the password must be one line of UTF-8 text with 1 to {MAX_PASSWORD_BYTES} bytes")
     if is_unexpanded(password):
-        raise UnsafeChange("the password is a variable that was not expanded; give the password itself")
+        raise Refusal("the password is a variable that was not expanded; give the password itself")
+
+
+def harm_if_internal(topic: str, action: str) -> str | None:
+    """Return what an action such as "deleting" can lose, if the topic is an internal one."""
+    if topic not in _INTERNAL_STATE:
+        return None
+    return f"{topic} is an internal topic: {action} it can lose {_INTERNAL_STATE[topic]}"
 
 
 def check_not_internal(topic: str, action: str) -> None:
-    """Raise `UnsafeChange` for an internal topic. Growing one moves keys away from the partition with their state."""
-    if topic in _INTERNAL_STATE:
-        raise UnsafeChange(f"{topic} is an internal topic: {action} it can lose {_INTERNAL_STATE[topic]}")
+    """Require --force for an internal topic. Growing one moves keys away from the partition with their state."""
+    if harm := harm_if_internal(topic, action):
+        doubt_unless_forced(harm)
 
 
 def check_written_by_hand(topic: str) -> None:
     """Doubt a typed record for an internal topic. It is not refused, because that is also how one is repaired."""
-    if topic in _INTERNAL_STATE:
-        doubt(f"{topic} is an internal topic: writing to it can lose {_INTERNAL_STATE[topic]}")
+    if harm := harm_if_internal(topic, "writing to"):
+        doubt(harm)
 
 
 def check_new_topic(topic: str, settings: Mapping[str, str]) -> None:
-    """Raise `UnsafeChange` for an internal topic whose state would expire under these settings and the defaults."""
+    """Require --force for an internal topic whose state would expire under these settings and the defaults."""
     check_topic_settings(topic, {"cleanup.policy": None, "retention.ms": None, **settings})
 
 
 def check_topic_settings(topic: str, changes: Mapping[str, str | None]) -> None:
-    """Raise `UnsafeChange` if the state in an internal topic would expire. None stands for the default."""
+    """Require --force if the state in an internal topic would expire. None stands for the default."""
     required = {"cleanup.policy": "compact"}
     if topic == SHARE_GROUP_STATE_TOPIC:  # its coordinator deletes old records; compaction would drop updates
         required = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}

@@ -10,7 +10,7 @@ import click
 
 from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, run, say, say_error, warn
-from ottla.client.admin.rules import UnsafeChange, check_not_internal
+from ottla.client.admin.rules import harm_if_internal
 from ottla.inputs.doubts import is_strict
 lazy from ottla.cli.commands.erase.erasure import Erasure
 lazy from ottla.cli.commands.erase.keys import MAX_SIMILAR, Keys, key_name
@@ -73,10 +73,8 @@ def erase(
         raise click.UsageError("name a key with --key, --key-hex or --key-base64")
 
     async def work() -> int:
-        try:
-            check_not_internal(name, "erasing keys of")
-        except UnsafeChange as error:
-            raise Refused(str(error)) from None
+        if harm := harm_if_internal(name, "erasing keys of"):
+            raise Refused(harm)
         keys = Keys(wanted)
         settings = ProducerSettings(enable_idempotence=False)  # a repeated tombstone does no harm
         producer: Producer[bytes, bytes] = Producer(bootstrap, settings=settings, cluster=cluster_settings())
