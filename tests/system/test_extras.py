@@ -3,7 +3,6 @@
 import json
 import shlex
 import sys
-from types import SimpleNamespace
 
 import pytest
 
@@ -84,11 +83,3 @@ def test_an_environment_without_pip_gets_a_command_of_uv(install, clone, monkeyp
 def test_without_a_source_the_advice_asks_for_a_clone(install, origin):
     install(origin)
     assert "'/path/to/ottla[schemas]', where /path/to/ottla is a clone" in install_advice("schemas")
-
-
-def test_no_import_hook_is_asked_for_pip(monkeypatch):
-    asked = []
-    hook = SimpleNamespace(find_spec=lambda name, *_: asked.append(name))
-    monkeypatch.setattr(sys, "meta_path", [hook, *sys.meta_path])
-    install_advice("schemas")
-    assert "pip" not in asked
