@@ -2,6 +2,9 @@
 
 This module is never compiled, so that features are detected on the machine that runs it. On Windows, storage uses
 `storage/fs/windows.py` instead of the functions that sync, lock and write files.
+
+A missing name in `os` does not mean that Linux lacks the call. Portable builds of Python, such as conda-forge's, are
+compiled against an old C library, and leave out all newer calls. Those builds reach the calls through ctypes.
 """
 
 import errno
@@ -12,8 +15,10 @@ import socket
 import struct
 import sys
 from contextlib import suppress
+from functools import cache
 from typing import Final, Protocol
 lazy import asyncio
+lazy import ctypes  # slow to import, and missing from some Python builds
 lazy import selectors
 lazy import tempfile
 lazy from asyncio import AbstractEventLoop
@@ -44,7 +49,9 @@ SEND_MORE: Final[int] = getattr(socket, "MSG_MORE", 0) if _IS_LINUX else 0
 
 _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENOTTY})
 _NON_BLOCKING_STREAM: Final[int] = socket.SOCK_STREAM | getattr(socket, "SOCK_NONBLOCK", 0)
-_RWF_NOWAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
+_HAS_READ_FLAGS: Final = hasattr(os, "RWF_NOWAIT")
+_RWF_NOWAIT: Final = 8
+_MFD_CLOEXEC: Final = 1
 _PROBE: Final = [bytearray(1)]
 _MADV_WIPEONFORK: Final = 18
 
@@ -64,6 +71,11 @@ _DESCRIPTOR_CEILINGS: Final = (1 << 20, 10_240)
 
 class SyncNotStarted(OSError):
     """A path could not be opened for a sync. Unlike a failed sync, this loses nothing and can be retried."""
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None, use_errno=True)
 
 
 def open_for_sync(path: str) -> int:
@@ -103,11 +115,9 @@ def sync_volume(path: str) -> bool:
     if not _IS_LINUX or [int(part) for part in re.findall(r"\d+", os.uname().release)[:2]] < [5, 8]:
         return False
     try:
-        import ctypes  # slow to import, and missing from some Python builds
-
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            libc, status = ctypes.CDLL(None), (ctypes.c_long * _STATFS_WORDS)()
+            libc, status = _libc(), (ctypes.c_long * _STATFS_WORDS)()
             if libc.fstatfs(descriptor, status) != 0 or status[0] == _FUSE_TYPE:
                 return False
             return bool(libc.syncfs(descriptor) == 0)
@@ -125,11 +135,9 @@ def boot_id() -> str:
                 return file.read().strip()
         if sys.platform == "win32":
             return str(win32.boot_time())
-        import ctypes
-
         value = ctypes.create_string_buffer(64)
         size = ctypes.byref(ctypes.c_size_t(len(value)))
-        if ctypes.CDLL(None).sysctlbyname(b"kern.bootsessionuuid", value, size, None, ctypes.c_size_t(0)) == 0:
+        if _libc().sysctlbyname(b"kern.bootsessionuuid", value, size, None, ctypes.c_size_t(0)) == 0:
             return value.value.decode()
     return ""
 
@@ -183,13 +191,31 @@ def set_appending(descriptor: int, is_appending: bool) -> None:
 
 def is_cached(descriptor: int, position: int, size_bytes: int) -> bool:
     """Return False if the first or last byte of a range is known not to be in the page cache."""
-    if _RWF_NOWAIT:
+    if not _IS_LINUX:
+        return True
+    try:
+        return not (_would_wait(descriptor, position) or _would_wait(descriptor, position + size_bytes - 1))
+    except ImportError, AttributeError, OSError:  # the file system cannot tell, or no descriptor is free for an import
+        return True
+
+
+def _would_wait(descriptor: int, position: int) -> bool:
+    """Return whether reading one byte would wait for the disk."""
+    if _HAS_READ_FLAGS:
         try:
             os.preadv(descriptor, _PROBE, position, _RWF_NOWAIT)
-            os.preadv(descriptor, _PROBE, position + size_bytes - 1, _RWF_NOWAIT)
-        except OSError as error:  # other errors mean that the file system cannot tell
-            return not isinstance(error, BlockingIOError)
-    return True
+        except BlockingIOError:
+            return True
+        return False
+    read_bytes: int = _libc().preadv2(descriptor, _probe_vector(), 1, ctypes.c_long(position), _RWF_NOWAIT)
+    return read_bytes < 0 and ctypes.get_errno() == errno.EAGAIN
+
+
+@cache
+def _probe_vector() -> object:
+    """Return `_PROBE` as an array of one `struct iovec`: an address and a length."""
+    address = ctypes.addressof(ctypes.c_char.from_buffer(_PROBE[0]))
+    return (ctypes.c_size_t * 2)(address, 1)
 
 
 class BorrowedSocket(socket.SocketType):
@@ -276,9 +302,7 @@ def release_freed_memory() -> None:
     """Make glibc return the free pages in the middle of its heap to the kernel. Does nothing elsewhere."""
     if _IS_LINUX:
         with suppress(ImportError, AttributeError, OSError):
-            import ctypes
-
-            ctypes.CDLL(None).malloc_trim(0)
+            _libc().malloc_trim(0)
 
 
 def long_path(path: str) -> str:
@@ -289,9 +313,15 @@ def long_path(path: str) -> str:
 
 
 def anonymous_file() -> int:
-    """Return the descriptor of a new file without a name, in memory if possible. Raises `OSError`."""
+    """Return the descriptor of a new file without a name. On Linux, it is in memory. Raises `OSError`."""
     if hasattr(os, "memfd_create"):
         return int(os.memfd_create("ottla"))
+    if _IS_LINUX:
+        descriptor: int = _libc().memfd_create(b"ottla", _MFD_CLOEXEC)
+        if descriptor < 0:
+            number = ctypes.get_errno()
+            raise OSError(number, os.strerror(number))
+        return descriptor
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())
 
