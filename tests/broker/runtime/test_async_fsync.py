@@ -5,9 +5,13 @@ import errno
 import os
 import resource
 import selectors
+import signal
+import subprocess
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,7 +21,7 @@ import pytest
 
 from ottla.broker.runtime.async_fsync import QUEUE_DEPTH, AsyncFsync
 from ottla.broker.runtime.loop import SYNCED_BY_THREADS, LoopOffload
-from ottla.system.extensions import load_extension
+from tests.support.polling import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the kernel of Linux is asked")
 
@@ -90,11 +94,8 @@ async def sync_by_threads(offload: LoopOffload, file: Opened) -> None:
     offload.sync([(file, ends.note(number)) for number in range(SYNCED_BY_THREADS)])
     await ends.wait(SYNCED_BY_THREADS)
     assert file.synced == SYNCED_BY_THREADS
+    await until(lambda: offload._kernel.is_open)
     file.synced = 0
-
-
-def refuse(package: str, name: str) -> Any:
-    raise ImportError(f"{package}.{name} is not for this kernel")
 
 
 def test_the_kernel_syncs_all_submitted_files(files: list[Opened]) -> None:
@@ -147,12 +148,12 @@ def test_a_callback_that_raises_does_not_strand_the_others(files: list[Opened]) 
 
 def test_a_failure_that_the_kernel_reports_reaches_the_caller_with_its_errno(files: list[Opened]) -> None:
     """An fsync fails only on a broken device. A write past the size limit is accepted too, and fails afterwards."""
-    caio = load_extension("caio", "linux_aio")
+    caio = import_module("caio.linux_aio")
     operations = SimpleNamespace(fdsync=lambda descriptor: caio.Operation.write(b"x", descriptor, 1 << 41))
     module = SimpleNamespace(Context=caio.Context, Operation=operations)
 
     async def run() -> BaseException | None:
-        syncs, ends = AsyncFsync(asyncio.get_running_loop(), lambda package, name: module), SyncResults()
+        syncs, ends = AsyncFsync(asyncio.get_running_loop(), lambda name: module), SyncResults()
         limits = resource.getrlimit(resource.RLIMIT_FSIZE)
         assert syncs.open()
         resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 40, limits[1]))
@@ -181,35 +182,37 @@ def test_threads_sync_the_first_files_and_the_kernel_the_others(files: list[Open
     assert not any(file.synced for file in files)
 
 
-def test_a_signal_does_not_interrupt_the_wait_for_running_syncs(files: list[Opened]) -> None:
-    class Interrupted:
-        def __init__(self, broker: int) -> None:
-            self._context = load_extension("caio", "linux_aio").Context(broker)
-            self._left = 3
+def test_the_loop_does_not_wait_for_the_import_of_the_library(files: list[Opened]) -> None:
+    may_import = threading.Event()
 
-        def __getattr__(self, name: str) -> Any:
-            return getattr(self._context, name)
+    def load(name: str) -> Any:
+        assert may_import.wait(30)
+        return import_module(name)
 
-        def process_events(self, *arguments: int) -> Any:
-            self._left -= 1
-            if self._left >= 0:
-                raise SystemError(errno.EINTR, "Interrupted system call")
-            return self._context.process_events(*arguments)
-
-    class Module:
-        Context = Interrupted
-        Operation = load_extension("caio", "linux_aio").Operation
-
-    async def run() -> None:
-        syncs = AsyncFsync(asyncio.get_running_loop(), lambda package, name: Module)
+    async def run(offload: LoopOffload) -> None:
+        offload._kernel = AsyncFsync(asyncio.get_running_loop(), load)
         ends = SyncResults()
-        assert syncs.open()
-        assert syncs.begin([(file, ends.note(number)) for number, file in enumerate(files)]) == 3
-        syncs.close()
-        await ends.wait(3)
-        assert set(ends.errors.values()) == {None}
+        for number in range(SYNCED_BY_THREADS + 2):
+            offload.sync([(files[0], ends.note(number))])
+            await ends.wait(number + 1)
+        may_import.set()
+        await until(lambda: offload._kernel.is_open)
 
-    asyncio.run(run())
+    run_with_offload(run)
+
+
+@pytest.mark.slow
+def test_a_signal_does_not_interrupt_the_wait_for_running_syncs() -> None:
+    """A real fsync would end too soon, so the test waits a second for a completion that never comes."""
+    syncs, received = AsyncFsync(Mock()), []
+    assert syncs.open()
+    before = signal.signal(signal.SIGUSR1, lambda number, _: received.append(number))
+    try:
+        with subprocess.Popen(["sh", "-c", f"sleep 0.2; kill -USR1 {os.getpid()}"]):
+            assert syncs._process_completions(least=1, timeout_seconds=1) == 0
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert received
 
 
 def test_files_that_the_kernel_refuses_are_synced_by_threads(files: list[Opened], pipe: Opened) -> None:
@@ -257,9 +260,9 @@ def test_syncs_beyond_the_queue_depth_are_not_submitted(files: list[Opened]) -> 
 def test_missing_kernel_support_is_probed_only_once(files: list[Opened]) -> None:
     imported: list[str] = []
 
-    def load(package: str, name: str) -> Any:
-        imported.append(package)
-        return refuse(package, name)
+    def load(name: str) -> Any:
+        imported.append(name)
+        raise ImportError(f"{name} is not for this kernel")
 
     async def run() -> None:
         syncs = AsyncFsync(asyncio.get_running_loop(), load)
@@ -269,7 +272,7 @@ def test_missing_kernel_support_is_probed_only_once(files: list[Opened]) -> None
         syncs.close()
 
     asyncio.run(run())
-    assert imported == ["caio"]
+    assert imported == ["caio.linux_aio"]
 
 
 def test_closing_waits_for_running_syncs(files: list[Opened]) -> None:

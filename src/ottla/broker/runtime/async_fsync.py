@@ -11,26 +11,27 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from importlib import import_module
 from typing import Any, Final
 
 from ottla.engine import Sync
-from ottla.system.extensions import load_extension
 from ottla.system.system import HAS_KERNEL_AIO, has_free_descriptor
 
 QUEUE_DEPTH: Final = 256
 """The maximum number of fsyncs in flight."""
+_MODULE: Final = "caio.linux_aio"
 _ERROR_NUMBERS: Final = 4096
 """Linux's error numbers are below this."""
 type Done = Callable[[BaseException | None], None]
 
 
 class AsyncFsync:
-    """The kernel's queue of files to sync. All methods run on the loop."""
+    """The kernel's queue of files to sync. All methods but `load` run on the loop."""
 
     __slots__ = ("_completed", "_context", "_is_unavailable", "_load", "_loop", "_new_sync", "_running")
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, load: Callable[[str, str], Any] = load_extension) -> None:
-        """`load` returns the `caio` module with the system calls, or raises `ImportError`."""
+    def __init__(self, loop: asyncio.AbstractEventLoop, load: Callable[[str], Any] = import_module) -> None:
+        """`load` imports a module by its name."""
         self._loop = loop
         self._load = load
         self._context: Any = None
@@ -43,14 +44,22 @@ class AsyncFsync:
     def is_open(self) -> bool:
         return self._context is not None
 
+    @property
+    def is_unavailable(self) -> bool:
+        return self._is_unavailable
+
+    def load(self) -> None:
+        """Import the library, so that `open` need not. That takes about 100 ms, so call this method on a thread."""
+        self._load(_MODULE)
+
     def open(self) -> bool:
-        """Create the queue, which takes about 40 ms; return False if asynchronous I/O is unavailable."""
+        """Create the queue; return False if asynchronous I/O is unavailable."""
         if self._context is None and not self._is_unavailable and has_free_descriptor():  # a shortage is temporary
             try:
-                module = self._load("caio", "linux_aio")
+                module = self._load(_MODULE)
                 context = module.Context(QUEUE_DEPTH)
                 self._loop.add_reader(context.fileno, self._drain_completions)
-            except ImportError, AttributeError, SystemError, OSError, NotImplementedError:
+            except ImportError, SystemError, OSError, NotImplementedError:
                 self._is_unavailable = True  # unsupported by the package, kernel or loop: use threads
             else:
                 self._context = context
@@ -114,7 +123,7 @@ class AsyncFsync:
         while True:
             try:
                 ended: int = self._context.process_events(QUEUE_DEPTH, least, timeout_seconds)
-            except SystemError as error:
+            except SystemError as error:  # caio 1.0 retries by itself
                 if error.args[:1] != (errno.EINTR,):
                     raise
             else:

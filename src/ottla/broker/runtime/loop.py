@@ -26,7 +26,16 @@ SHORTEST_SECONDS: Final = 0.001
 class LoopOffload:
     """The `engine.Offload` of an event loop. Threads start on demand."""
 
-    __slots__ = ("_is_closed", "_kernel", "_loop", "_synced_by_threads", "_threads", "stalls", "waits")
+    __slots__ = (
+        "_is_closed",
+        "_is_opening_kernel",
+        "_kernel",
+        "_loop",
+        "_synced_by_threads",
+        "_threads",
+        "stalls",
+        "waits",
+    )
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -34,6 +43,7 @@ class LoopOffload:
         self.stalls = Stalls()
         self.waits = Waits()
         self._kernel = AsyncFsync(loop)
+        self._is_opening_kernel = False
         self._synced_by_threads = 0
         self._threads = Threads(loop)
 
@@ -56,9 +66,13 @@ class LoopOffload:
         if self._is_closed:
             return
         begun = 0
-        if self._kernel.is_open or (self._synced_by_threads >= SYNCED_BY_THREADS and self._kernel.open()):
+        if self._kernel.is_open:
             begun = self._kernel.begin(syncs)
-        self._synced_by_threads += len(syncs) - begun
+        elif not (self._is_opening_kernel or self._kernel.is_unavailable):
+            self._synced_by_threads += len(syncs)
+            if self._synced_by_threads >= SYNCED_BY_THREADS:
+                self._is_opening_kernel = True
+                self._threads.submit(self._kernel.load, self._open_kernel)
         for file, done in syncs[begun:]:
             self._threads.submit(file.sync, partial(self._complete, done, None))
 
@@ -74,6 +88,13 @@ class LoopOffload:
         self._is_closed = True
         self._kernel.close()
         self._threads.close()
+
+    def _open_kernel(self, _load_error: BaseException | None) -> None:
+        """`open` repeats a failed import, and decides whether another attempt is worthwhile."""
+        self._is_opening_kernel = False
+        self._synced_by_threads = 0
+        if not self._is_closed:
+            self._kernel.open()
 
     def _run_in_background(self, work: Callable[[], None]) -> None:
         with self.waits.begin_on_thread(f"background work ({callback_name(work)})"):
