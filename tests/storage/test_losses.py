@@ -119,6 +119,31 @@ def test_a_log_without_its_newest_records_takes_no_writes_until_they_are_back(lo
     assert log.append(b"new") == TOTAL
 
 
+def test_a_segment_that_is_removed_while_the_broker_runs_is_refused_and_not_created_again():
+    log = filled()
+    log.manager.close_files()
+    path = segment_path(log.directory, 4)
+    saved = log.disk.read(path)
+    log.disk.remove(path)
+    assert refused_offsets(log) == [4, 5, 6, 7]
+    assert (log.problems(), log.manager.health.offline_partitions()) == ({"data-loss"}, set())
+    with pytest.raises(CorruptMessage):
+        log.logs.offset_for_timestamp(TP, START_WALL_MS + 5)
+    assert not log.disk.exists(path)
+    log.disk.write(path, saved)
+    run_for(log, 1)
+    assert (log.problems(), refused_offsets(log)) == (set(), [])
+
+
+def test_a_trim_into_the_middle_of_a_gap_leaves_the_rest_of_it():
+    log = filled()
+    log.stop()
+    remove(log, 4)
+    log.start()
+    trim(log.manager, 6)
+    assert (refused_offsets(log), log.problems()) == ([6, 7], {"data-loss"})
+
+
 def test_the_inventory_shows_a_lost_end_before_any_checkpoint_does():
     log = filled()
     log.kill()

@@ -15,7 +15,7 @@ def test_a_failed_read_is_reported_until_it_succeeds_without_a_consumer():
     log.start()
     log.manager.log(TP)
     log.fail("open", "pread", path=".log")
-    with pytest.raises(KafkaStorageError, match="cannot be read at 0"):
+    with pytest.raises(KafkaStorageError, match="cannot be read"):
         log.read_committed()
     log.advance(60)
     assert ProblemKind.READ in log.problems()

@@ -29,7 +29,7 @@ from ottla.engine import (
     Ticket,
     TimestampOffset,
 )
-from ottla.errors import KafkaStorageError, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.health.retries import Retries
 from ottla.health.waits import AwaitedWork
@@ -60,6 +60,7 @@ from ottla.storage.loader import LogLoader
 from ottla.storage.log.cold_read import find_cold_read
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import REMEDY
+from ottla.storage.log.failed_reads import report_failed_read
 from ottla.storage.log.hold import Hold
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerState
@@ -467,11 +468,8 @@ class LogManager:
         try:
             return log.read(offset, limit)
         except OSError as error:
-            problem = Problem(
-                ProblemKind.READ, partition, f"{partition} cannot be read at {offset}: {error}", is_outage=True
-            )
-            self._context.retries.report(problem, _log, partial(self._read_again, partition, offset, limit))
-            raise KafkaStorageError(problem.message) from error
+            read_again = partial(self._read_again, partition, offset, limit)
+            raise report_failed_read(self._context, partition, error, read_again) from error
         except KafkaStorageError as error:
             message = f"{partition} is corrupt near offset {offset}: {error}; {REMEDY}"
             self.health.report(Problem(ProblemKind.CORRUPTION, partition, message), _log)
@@ -493,11 +491,9 @@ class LogManager:
         return Ticket(self._context.offload, NO_OFFSET, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, is_durable=False)
 
     def _read_again(self, partition: TopicPartition, offset: int, limit: ReadLimit) -> None:
-        with suppress(OffsetOutOfRange):  # retention has deleted it
-            for span in self.log(partition).read(offset, limit).spans:
-                if isinstance(span, SegmentSpan):
-                    span.release()
-        self.health.resolve(ProblemKind.READ, partition)
+        for span in self.log(partition).read(offset, limit).spans:
+            if isinstance(span, SegmentSpan):
+                span.release()
 
     def _report_read_error(self, path: str, error: BaseException) -> None:
         problem = Problem(ProblemKind.DISK_READ, path, f"{path} cannot be read: {error}")
@@ -530,7 +526,8 @@ class LogManager:
         try:
             found = offset_for_timestamp(log, timestamp_ms)
         except OSError as error:
-            raise KafkaStorageError(f"{partition} cannot be searched by timestamp: {error}") from error
+            search_again = partial(self._search_again, partition, timestamp_ms)
+            raise report_failed_read(self._context, partition, error, search_again) from error
         except SearchPaused:
             next_iteration = self._new_ticket()
             self._context.offload.call_soon(next_iteration.settle)
@@ -538,6 +535,10 @@ class LogManager:
         if log.gaps is not None and timestamp_ms >= 0:
             log.gaps.check_search(log.log_end_offset if found is None else found.offset)
         return found
+
+    def _search_again(self, partition: TopicPartition, timestamp_ms: int) -> None:
+        with suppress(SearchPaused):
+            offset_for_timestamp(self.log(partition), timestamp_ms)
 
     def end_offset_for_epoch(self, partition: TopicPartition, leader_epoch: int) -> EpochEndOffset:
         return self.log(partition).end_offset_for_epoch(leader_epoch)

@@ -146,6 +146,16 @@ async def test_a_cache_that_is_deleted_in_use_corrupts_nothing(cluster):
     await node.write(b"kept")
     shutil.rmtree(node.cache.path)
     node.log.log(TP).retire()  # as when the descriptor cache is full
+    with pytest.raises(KafkaStorageError):
+        node.append(b"misplaced" * 50)
+    assert await (await cluster.fail_over(node)).values() == [b"kept"]
+
+
+@on_loop
+async def test_a_cache_that_is_truncated_in_use_corrupts_nothing(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"kept")
+    node.log.log(TP).active.file.get().truncate(0)
     assert not (await settled(node.append(b"misplaced" * 50))).is_durable
     assert "truncated" in node.events[0]
     assert await (await cluster.fail_over(node)).values() == [b"kept"]

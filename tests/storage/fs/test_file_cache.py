@@ -14,7 +14,13 @@ FILES = LocalFileSystem()
 
 def files_in(path: Path, count: int, limit: int) -> tuple[OpenFiles, list[SegmentFile]]:
     open_files = OpenFiles(FILES, limit)
-    return open_files, [SegmentFile(open_files, str(path / str(number))) for number in range(count)]
+    return open_files, [new_file(open_files, path / str(number)) for number in range(count)]
+
+
+def new_file(open_files: OpenFiles, path: Path) -> SegmentFile:
+    file = SegmentFile(open_files, str(path))
+    file.is_new = True
+    return file
 
 
 def test_number_of_open_files_is_bounded(tmp_path: Path) -> None:
@@ -43,7 +49,7 @@ def test_leased_file_is_never_closed(tmp_path: Path) -> None:
     for segment_file in files:
         segment_file.release()
     files[0].get()
-    SegmentFile(open_files, str(tmp_path / "one more")).get()
+    new_file(open_files, tmp_path / "one more").get()
     assert open_files.count <= 2
 
 
@@ -61,7 +67,7 @@ def test_retired_file_closes_with_its_last_lease(tmp_path: Path) -> None:
 def test_retired_files_do_not_accumulate_in_the_cache(tmp_path: Path) -> None:
     open_files, _ = files_in(tmp_path, 0, limit=2)
     for number in range(100):
-        file = SegmentFile(open_files, str(tmp_path / str(number)))
+        file = new_file(open_files, tmp_path / str(number))
         file.get()
         file.retire()
     assert open_files.known <= 5
@@ -71,7 +77,7 @@ def test_without_descriptors_idle_files_are_closed_for_the_one_that_is_needed(tm
     """Sockets may have taken what the bound counts on."""
     disk = FaultyDisk()
     open_files = OpenFiles(disk, limit=10)
-    files = [SegmentFile(open_files, str(tmp_path / str(number))) for number in range(4)]
+    files = [new_file(open_files, tmp_path / str(number)) for number in range(4)]
     leased = files[0].lease()
     files[1].get()
     disk.faults.error = errno.EMFILE
@@ -88,5 +94,5 @@ def test_without_descriptors_and_idle_files_opening_fails(tmp_path: Path) -> Non
     open_files = OpenFiles(disk, limit=10)
     disk.fail(error=errno.EMFILE)
     with pytest.raises(OSError, match="Too many open files"):
-        SegmentFile(open_files, str(tmp_path / "one")).get()
+        new_file(open_files, tmp_path / "one").get()
     assert open_files.count == 0

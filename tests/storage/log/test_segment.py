@@ -24,7 +24,9 @@ CASES = [case for case in golden_lines("indexes") if case["kind"] == "segment"]
 
 
 def segment_at(path: Path, base_offset: int = 0, config: LogConfig | None = None) -> Segment:
-    return Segment(FILES, OpenFiles(FILES, 16), str(path), base_offset, LogConfig() if config is None else config)
+    segment = Segment(FILES, OpenFiles(FILES, 16), str(path), base_offset, LogConfig() if config is None else config)
+    segment.file.is_new = True
+    return segment
 
 
 def append_case(segment: Segment, case: dict[str, Any]) -> None:

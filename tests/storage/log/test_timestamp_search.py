@@ -24,6 +24,7 @@ from tests.support.batches import batch
 def segment(tmp_path):
     files = LocalFileSystem()
     segment = Segment(files, OpenFiles(files, 16), str(tmp_path), 0, LogConfig(index_interval_bytes=200))
+    segment.create(LogConfig())
     yield segment
     segment.retire()
 

@@ -112,6 +112,7 @@ MODULES: Final = (
     "ottla.storage.kraft.log",
     "ottla.storage.loader",
     "ottla.storage.log.derived",
+    "ottla.storage.log.failed_reads",
     "ottla.storage.log.gaps",
     "ottla.storage.log.hold",
     "ottla.storage.log.loading",

@@ -218,6 +218,7 @@ class Compaction:
         for path in new.paths():
             self._filesystem.remove(path + CLEANED_SUFFIX)
         new.reset()
+        new.file.is_new = True
         return new
 
     def _filter(self, data: bytes, new: Segment, retention: CompactionFilter) -> None:

@@ -23,13 +23,17 @@ class SegmentFile:
 
     `touched` is the clock algorithm's reference bit. Only the event loop opens, leases and closes files; other threads
     may read or sync a leased one.
+
+    Opening raises `FileNotFoundError` if someone has removed the file. An empty file in its place would hide the loss.
     """
 
-    __slots__ = ("_file", "_leases", "_open_files", "_retired", "close_error", "path", "touched")
+    __slots__ = ("_file", "_leases", "_open_files", "_retired", "close_error", "is_new", "path", "touched")
 
     def __init__(self, open_files: OpenFiles, path: str) -> None:
         self.path = path
         self.touched = False
+        self.is_new = False
+        """Set this to have the file created at its first use. It is cleared then."""
         self.close_error: OSError | None = None
         """A write error that closing has reported. No later sync reports it again, so none proves anything."""
         self._open_files = open_files
@@ -52,7 +56,13 @@ class SegmentFile:
         file = self._file
         if file is None:
             file = self._file = self._open_files.admit(self)
+            self.is_new = False
         return file
+
+    def create(self) -> File:
+        """Like `get`, for a file that need not exist yet."""
+        self.is_new = True
+        return self.get()
 
     def lease(self) -> File:
         """Return the open file and keep it open until `release`."""
@@ -134,11 +144,11 @@ class OpenFiles:
         if self._count >= self.limit:
             self._sweep()
         try:
-            file = self._filesystem.open(segment_file.path, create=True)
+            file = self._filesystem.open(segment_file.path, create=segment_file.is_new)
         except OSError as error:
             if not is_out_of_descriptors(error) or not self.close_idle():
                 raise
-            file = self._filesystem.open(segment_file.path, create=True)
+            file = self._filesystem.open(segment_file.path, create=segment_file.is_new)
         self._count += 1
         if len(self._order) > 2 * self._count + _MIN_OPEN_FILES:  # drop the entries of closed files
             self._order = deque(dict.fromkeys(known for known in self._order if known.is_open))

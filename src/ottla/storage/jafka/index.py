@@ -42,7 +42,8 @@ class PositionIndex:
         self._entries = bytearray()
         self._forgotten = 0
         """How many entries the file has before those in memory."""
-        if filesystem.exists(self._path):
+        self._file.is_new = not filesystem.exists(self._path)
+        if not self._file.is_new:
             try:
                 self._read()
             except OSError:
@@ -139,8 +140,9 @@ class PositionIndex:
         self._replace(b"".join(map(encode_entry, entries)))
 
     def _replace(self, data: bytes) -> None:
-        self._file.retire()
-        self._file = SegmentFile(self._open_files, self._path)
+        old, self._file = self._file, SegmentFile(self._open_files, self._path)
+        old.retire()
+        self._file.is_new = old.is_new  # in case the next line fails
         self._filesystem.replace(self._path, data)
         self._entries, self._forgotten = bytearray(data), 0
 

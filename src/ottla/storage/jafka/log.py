@@ -7,15 +7,13 @@ indexing.
 
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.errors import KafkaError, KafkaStorageError, OffsetOutOfRange
-from ottla.health.health import Problem, ProblemKind
+from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import SegmentFile
@@ -23,6 +21,7 @@ from ottla.storage.jafka.index import Flushed, PositionIndex
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog
+from ottla.storage.log.failed_reads import report_failed_read
 from ottla.storage.log.pending_flush import NewFiles
 from ottla.storage.log.write_guard import WriteGuard
 from ottla.system.pauses import extend_retention
@@ -125,7 +124,7 @@ class JafkaLog(ABC):
 
     def _make_segment(self, start: int) -> JafkaSegment:
         segment = self._segment(start, 0)
-        segment.file.get()
+        segment.file.create()
         self.new_files.note_directory_change()
         return segment
 
@@ -267,7 +266,8 @@ class JafkaLog(ABC):
         try:
             return self._read(position, max_bytes)
         except OSError as error:
-            raise self._report_failed_read(error, partial(self._read, position, max_bytes)) from error
+            read_again = partial(self._read, position, max_bytes)
+            raise report_failed_read(self._context, self.partition, error, read_again) from error
 
     def _read(self, position: int, max_bytes: int) -> bytes:
         if not self.start <= position <= self.readable_end:
@@ -277,18 +277,6 @@ class JafkaLog(ABC):
         if left <= 0:
             return b""
         return segment.file.get().pread(min(max_bytes, left), position - segment.start)
-
-    def _report_failed_read(self, error: OSError, read: Callable[[], object]) -> KafkaStorageError:
-        """Report an outage, which lasts while `read` raises `OSError`."""
-
-        def read_again() -> None:
-            with suppress(KafkaError):  # for example, retention has deleted the messages
-                read()
-            self._context.health.resolve(ProblemKind.READ, self.partition)
-
-        problem = Problem(ProblemKind.READ, self.partition, f"{self.directory} cannot be read: {error}", is_outage=True)
-        self._context.retries.report(problem, _log, read_again)
-        return KafkaStorageError(problem.message)
 
     def _index_of(self, position: int) -> int:
         """Return the index of the segment that contains a position."""

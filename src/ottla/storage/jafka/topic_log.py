@@ -45,6 +45,7 @@ from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path,
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import REMEDY, clear_marker, mark_corrupt, save_removed
 from ottla.storage.log.crash import CrashDamage, LastRun, Remains, Shutdown, TailFacts, TailVerdict, judge_tail
+from ottla.storage.log.failed_reads import report_failed_read
 
 _log = logging.getLogger(__name__)
 
@@ -269,7 +270,8 @@ class JafkaTopicLog(JafkaLog):
         try:
             return self._read_records(offset, limit)
         except OSError as error:
-            raise self._report_failed_read(error, partial(self._read_records, offset, limit)) from error
+            read_again = partial(self._read_records, offset, limit)
+            raise report_failed_read(self._context, self.partition, error, read_again) from error
 
     def _read_records(self, offset: int, limit: ReadLimit) -> ReadResult:
         if not self.log_start_offset <= offset <= self.next_kafka_offset:

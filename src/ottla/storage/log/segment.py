@@ -289,7 +289,7 @@ class Segment:
 
     def create(self, config: LogConfig) -> None:
         """Create the file, preallocated if configured. Raises `OSError` and leaves no file then."""
-        file = self.file.get()
+        file = self.file.create()
         if config.preallocate:
             try:
                 file.preallocate(config.max_segment_bytes)

@@ -86,6 +86,7 @@ def _open_copy(
     aborted = [sealed.aborted for sealed in later]
     aborted += [segment.txn_index.encode_from(0) for segment in log.segments if segment.base_offset >= sealed_end]
     last = Segment(context.filesystem, context.open_files, directory, end_offset, log.config)
+    last.file.is_new = True
     context.filesystem.write(last.txn_index.path, b"".join(aborted))
     last.txn_index.load()
     return PartitionLog(

@@ -102,6 +102,7 @@ def restore_log(
             rolled.append(RolledSegment(segment, encode_checkpoint(epochs, producers), modified_ms))
     if not stored.tail:
         segments.append(Segment(filesystem, context.open_files, directory, stored.end_offset, config))
+        segments[-1].file.is_new = True
     segments[-1].created_ms = context.clock.wall_ms()
     epochs.truncate_from_start(stored.start_offset)
     log = PartitionLog(
