@@ -12,7 +12,6 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -20,6 +19,11 @@ from typing import Final
 from setuptools import Extension, setup
 from setuptools.command.build import build
 from setuptools.command.build_ext import build_ext
+
+if sys.version_info < (3, 15):  # pip reads `requires-python` only after it has run this file
+    sys.exit(f"ottla needs Python 3.15 or newer, but this is Python {sys.version.split()[0]}; see docs/installation.md")
+
+import tomllib  # Python 3.10 lacks it
 
 COMPILED: Final = (
     # Globs below src/ottla; each must match. Package initializers are never compiled.
@@ -241,7 +245,7 @@ def will_compile() -> bool:
     elif sys.platform == "win32":
         fall_back("Windows has no compiled build")
     elif not has_c_compiler():
-        fall_back("no working C compiler with Python's headers was found (Debian: gcc and python3-dev)")
+        fall_back("no working C compiler with Python's headers was found (Debian: gcc and libc6-dev)")
     else:
         return True
     return False

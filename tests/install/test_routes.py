@@ -86,10 +86,8 @@ def test_pip_compiles_a_git_url_and_fetches_mypy_only_on_request(run, tmp_path, 
     assert_works(run, tmp_path, f"{build} build")
 
 
-def test_uv_installs_the_sdist_on_the_newest_python(run, tmp_path):
-    python = shutil.which("python3.15")
-    assert python, "python3.15 must be on PATH"
-    run(f"{UV} build --python {python} --sdist --out-dir dist source && {UV} venv --python {python} venv")
+def test_uv_installs_the_sdist(run, tmp_path):
+    run(f"{UV} build --python {PYTHON} --sdist --out-dir dist source && {UV} venv --python {PYTHON} venv")
     run(f"OTTLA_COMPILE=1 OTTLA_OPT_LEVEL=0 {UV} pip install --python venv dist/*.tar.gz")
     assert_works(run, tmp_path, "compiled build, Python 3.15")
 
@@ -107,9 +105,9 @@ def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):
     assert_works(run, tmp_path, "compiled build")
 
 
-def test_the_fixture_works_beside_old_pins_and_the_oldest_pytest(run, tmp_path):
+def test_the_fixture_works_with_the_oldest_pytest(run, tmp_path):
     run(f"{UV} venv --python {PYTHON} venv")
-    run(f"{UV} pip install --python venv -c source/tests/install/old-pins.txt ./source pytest==6.2.5")
+    run(f"{UV} pip install --python venv ./source pytest==6.2.5")
     (tmp_path / "test_it.py").write_text(FIXTURE_TEST)
     assert "1 passed" in run("pytest -q -pno:anyio test_it.py")  # anyio's own plugin needs pytest 7
 

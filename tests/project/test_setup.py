@@ -4,6 +4,7 @@ import ast
 import importlib
 import re
 import runpy
+import sys
 import tomllib
 from pathlib import Path
 
@@ -22,6 +23,16 @@ def setup(monkeypatch):
     monkeypatch.setenv("OTTLA_PURE", "1")
     monkeypatch.setattr("setuptools.setup", lambda **_: None)
     return runpy.run_path("setup.py")
+
+
+def test_an_older_python_is_told_which_one_is_needed(monkeypatch):
+    oldest = (3, 9)  # that of our setuptools
+    ast.parse((ROOT / "setup.py").read_text(), feature_version=oldest)
+    importlib.import_module("setuptools.command.build_ext")
+    with monkeypatch.context() as patch, pytest.raises(SystemExit, match=r"needs Python 3\.15 or newer"):
+        patch.setattr("sys.version_info", oldest)
+        patch.setitem(sys.modules, "tomllib", None)
+        runpy.run_path(str(ROOT / "setup.py"))
 
 
 def test_a_stale_pattern_fails_the_build(setup):
