@@ -1,7 +1,7 @@
 """The manual's commands, as they stand, on Debian with a real systemd. `make test-host` runs these tests.
 
-The test supplies only what the pages ask of the reader: a certificate, names for the host and its mail server, and a
-restic repository. Each test leaves its host with a running broker, because the next one may use it.
+The test supplies only what the pages ask of the reader: micromamba, a certificate, names for the host and its mail
+server, and a restic repository. Each test leaves its host with a running broker, because the next one may use it.
 """
 
 import json
@@ -57,18 +57,23 @@ def trust_and_resolve_the_names(host):
     host.run(f"update-ca-certificates; echo 127.0.0.1 {' '.join(NAMES)} >> /etc/hosts")
 
 
-def start_mail_server(host, keys=LIVE):
+def install_python(host):
+    install, _ = commands("deployment.md", "test_python_is_installed_and_patched")
+    host.run(install)
+
+
+def start_mail_server(host, keys=LIVE, python="python3.15"):
     host.write("/srv/mail_server.py", Path(__file__).with_name("mail_server.py").read_text())
     host.write(
         "/etc/systemd/system/mail.service",
-        f"[Service]\nExecStart=python3 /srv/mail_server.py {keys}/fullchain.pem {keys}/privkey.pem\n"
+        f"[Service]\nExecStart={python} /srv/mail_server.py {keys}/fullchain.pem {keys}/privkey.pem\n"
         "StandardOutput=append:/srv/mail\n[Install]\nWantedBy=multi-user.target\n",
     )
     host.run("systemctl enable --now mail")
 
 
 def read_url(host, url):
-    return host.run(f"python3 -c 'import urllib.request as u; print(u.urlopen(\"{url}\").read().decode())'")
+    return host.run(f"python3.15 -c 'import urllib.request as u; print(u.urlopen(\"{url}\").read().decode())'")
 
 
 def read_metric(host, name):
@@ -123,7 +128,8 @@ def make_a_new_release(host, number):
 def with_packages(tmp_path_factory):
     """The root file system of an empty host with the packages of the production guide."""
     with booted(tmp_path_factory.mktemp("packages")) as host:
-        assert host.attempt("command -v python3 gcc restic").returncode
+        assert host.attempt("command -v python3 python3.15 gcc restic").returncode
+        install_python(host)
         steps = "\n".join(commands("production.md", "test_the_page_sets_up_a_secured_broker"))
         host.run("\n".join(re.findall(r"(?m)^apt-get .*", steps)))
         host.run("apt-get clean")
@@ -168,6 +174,22 @@ def test_the_page_sets_up_a_secured_broker(production):
     assert len(host.run(search).split()) == 5
     assert host.attempt(f"runuser -u nobody -- {search}").stdout == ""
     assert "esame" not in host.run("journalctl")
+
+
+def test_python_is_installed_and_patched(production):
+    """The fixtures have installed it. The host has no network, so the update finds nothing newer."""
+    _, patch = commands("deployment.md", "test_python_is_installed_and_patched")
+    before = production.show("ottla", "MainPID")
+    production.run(patch)
+    assert production.show("ottla", "MainPID") != before
+    assert "coffee" in orders(production)  # the client trusts an authority that only Debian's bundle has
+
+
+def test_a_python_that_the_service_cannot_see_is_refused(production):
+    production.run("cp --archive --link /opt/python3.15 /root/python")
+    refused = production.attempt("contrib/install --python /root/python/bin/python3.15")
+    production.run("rm -r /root/python")
+    assert (refused.returncode, "the service cannot use /root/python" in refused.stderr) == (1, True)
 
 
 def check_that_a_bad_renewal_is_refused(host):
@@ -359,6 +381,7 @@ def test_a_lost_host_is_rebuilt_from_the_repository_alone(production, tmp_path):
             subprocess.run(["cp", "--archive", production.root / path, host.root / path], check=True)
         trust_and_resolve_the_names(host)
         host.run("groupadd --system first; groupadd --system second")  # the groups get other numbers
+        install_python(host)
         host.run(program)
         assert public_addresses(host) == set()
         assert host.run("id -g ottla") != production.run("id -g ottla")
@@ -452,7 +475,7 @@ def test_a_wheel_needs_no_compiler_and_uninstalling_leaves_the_data(tmp_path, wi
         host.run("mount -t tmpfs -o size=100M tmpfs /opt")
         assert "free some space" in host.attempt(install).stderr
         host.run(f"umount /opt\n{install}")
-        assert re.fullmatch(r"/usr/bin/python3\.\d+", host.run("readlink /opt/ottla/bin/python3.[0-9]*"))
+        assert host.run("readlink /opt/ottla/bin/python3.15") == "/opt/python3.15/bin/python3.15"
         host.run("echo kept | ottla produce orders; systemctl enable --now ottla-backup.timer")
 
         for _ in range(2):
@@ -477,31 +500,48 @@ def test_a_failed_check_of_the_mail_server_leaves_no_port_open(tmp_path, with_pa
 # ---- a host of the previous release
 
 
-def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp_path, with_packages):
-    with booted(tmp_path, with_packages) as host:
+def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp_path):
+    def python():
+        return host.run(f"readlink /proc/{host.show('ottla', 'MainPID')}/exe")
+
+    with booted(tmp_path) as host:
         (clone := host.root / "root/previous").mkdir()
         extract(LATEST, clone)
+        guide = left_to(clone / "docs/operations/production.md", NAME + "test_the_page_sets_up_a_secured_broker")
+        packages, *steps = [step.text for step in guide]
+        host.run(packages.replace("apt-get update", ""))
         supply_what_the_reader_has(host, RESTIC_ENV, "/root")
-        start_mail_server(host)
+        start_mail_server(host, python="python3")
         host.write("/root/shop.password", "shop-sesame\n")
-        _, *steps = left_to(clone / "docs/operations/production.md", NAME + "test_the_page_sets_up_a_secured_broker")
         for step in steps:
-            follow(host, f"cd /root/previous\n{step.text}")
+            follow(host, f"cd /root/previous\n{step}")
         produce(host, "old")
         host.run("systemctl start ottla-backup")
+        debians_python = python()
+        assert debians_python.startswith("/usr/bin/")
 
         make_a_new_release(host, "99.0.0")  # the tree may still have the previous release's number
-        assert "a size cap now deletes nothing" in host.run("contrib/install 2>&1")
+        assert "python3.15 was not found" in host.attempt("contrib/install").stderr
+        assert "needs Python 3.15 or newer" in host.attempt("contrib/install --python /usr/bin/python3").stderr
+        install_python(host)
+        host.run("rm /usr/local/bin/python3.15")  # a rollback must not need it
+        upgrade = "contrib/install --python /opt/python3.15/bin/python3"
+        host.run(upgrade)
         produce(host, "new")
-        assert (version(host), orders(host)) == ("99.0.0", {"old", "new"})
+        assert (version(host), orders(host), python()) == ("99.0.0", {"old", "new"}, "/opt/python3.15/bin/python3.15")
         check_that_a_bad_renewal_is_refused(host)
 
-        host.run(f"ottla configs set broker default log.retention.bytes=1000000000 {ADMIN}")
-        assert "retention.bytes=-1 on these topics: orders" in host.attempt("contrib/install --rollback").stderr
-        host.run(f"ottla topics alter orders --config retention.bytes=-1 {ADMIN}")
+        host.run("contrib/install --rollback")
+        assert (version(host).removesuffix(".dev0"), orders(host), python()) == (LATEST, {"old", "new"}, debians_python)
+
+        # The new release gets a further setting, so a rollback must know whether a topic has that setting.
+        # Then the release loses its Python and cannot start, so only the old release can read the metadata.
+        host.run(upgrade)
+        host.run("""echo '"ottla.later"' > /opt/ottla/lib/python3.15/site-packages/ottla/config/later.py""")
+        assert host.attempt("mv /opt/python3.15 /opt/lost; systemctl restart ottla").returncode
         host.run("contrib/install --rollback")
         assert (version(host).removesuffix(".dev0"), orders(host)) == (LATEST, {"old", "new"})
 
-        host.run("contrib/install; systemctl stop ottla; rm -r /var/lib/ottla")
+        host.run(f"mv /opt/lost /opt/python3.15; {upgrade}; systemctl stop ottla; rm -r /var/lib/ottla")
         host.run("ottla host restore; systemctl start ottla")
         assert (version(host), orders(host)) == ("99.0.0", {"old"})

@@ -3,6 +3,7 @@
 tests/install/test_host.py has the builds and a real systemd.
 """
 
+import os
 import re
 import subprocess
 import sys
@@ -23,7 +24,7 @@ start_check() ( # runs the unit as systemd would, if it has no quotes
   unit=run/systemd/system/ottla-check.service
   set -a
   eval "$(sed -n 's/^Environment=//p' $unit)"
-  eval "$(sed -nE 's/^ExecStart=!?//p' $unit)" >opt/ottla-releases/check.log
+  eval "$(sed -nE 's/^ExecStart=//p' $unit)" >opt/ottla-releases/check.log
 )
 systemctl() {
   case "$*" in
@@ -34,7 +35,7 @@ systemctl() {
     "start ottla") test ! -e cannot-start && touch running ;;
   esac
 }
-python3() { type -P true; }
+systemd-run() { test ! -e hidden-python; }
 sha256sum() { cat >/dev/null && echo sum; }
 getent() { :; }
 journalctl() { :; }
@@ -52,6 +53,7 @@ class Host:
         for name in ("requirements/cluster.lock", *(f"contrib/{one.name}" for one in ROOT.glob("contrib/ottla*"))):
             self.write(f"clone/{name}", "")
         self.write("clone/contrib/monitoring/alerts.yml", "")
+        self.write("bin/python3.15", f'#!/bin/sh\nexec {sys.executable} "$@"')
 
     def moved(self, text):
         return re.sub(r"(?<![\w/.])/(?=(?:opt|etc|var|run|usr)/)", f"{self.root}/", text)
@@ -66,7 +68,10 @@ class Host:
         if can_start:
             obstacle.unlink()
         command = ["bash", "clone/contrib/install", *options]
-        return subprocess.run(command, cwd=self.root, capture_output=True, text=True, timeout=60, check=False)
+        environment = os.environ | {"PATH": f"{self.root}/bin:/usr/bin:/bin"}
+        return subprocess.run(
+            command, cwd=self.root, env=environment, capture_output=True, text=True, timeout=60, check=False
+        )
 
     def install(self, version, can_start=True):
         release, wheel = f"opt/ottla-releases/{version}-sum", f"ottla-{version}-py3-none-any.whl"
@@ -131,7 +136,7 @@ def test_installing_the_last_release_again_after_a_failed_upgrade_keeps_the_one_
 
 
 POLICY = "ottla.size.cap.policy"
-REAL_PYTHON = f'#!/bin/sh\nPYTHONPATH={ROOT}/src exec {sys.executable} "$@"'  # the host's clone has no source
+REAL_PYTHON = f'#!/bin/sh\nPYTHONPATH={ROOT}/src exec {sys.executable} "$@"'
 
 
 def upgrade_from_a_release_without(host, *unknown):
@@ -181,44 +186,6 @@ def test_a_rollback_is_refused_if_the_previous_release_lacks_a_setting_that_was_
         admin.alter_configs({ConfigResource.broker(None): {POLICY: "block", "ottla.log.max.total.bytes": "9000000"}})
         ignored = re.findall("release ignores (.*)", refuses_rollback(host))
     assert ignored == ["ottla.required.groups of topic orders", f"{POLICY} of broker default"]
-
-
-def give_deleting_cap(host, version):
-    """As in 0.14.0. Both releases can read the settings, which only the clone's code does."""
-    text = f'Setting("{POLICY}", STRING, "delete", "ottla.log.max.total.bytes", "ottla.required.groups")'
-    host.write(f"opt/ottla-releases/{version}-sum/lib/python3/site-packages/ottla/config/broker_settings.py", text)
-    for release in ("1", "2"):
-        host.write(f"opt/ottla-releases/{release}-sum/bin/python", REAL_PYTHON)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("has_cap", [True, False])
-def test_an_upgrade_says_that_a_cap_stops_deleting_and_a_rollback_needs_the_policy_block(host, has_cap):
-    host.install("1")
-    give_deleting_cap(host, "1")
-    with started(host.root / "var/lib/ottla") as broker, sync.Admin(broker.address) as admin:
-        if has_cap:
-            admin.alter_configs({ConfigResource.broker(None): {"ottla.log.max.total.bytes": "9000000"}})
-        assert ("refuses new records for the largest topics" in host.install("2")) == has_cap
-        for policy in (None, "delete") if has_cap else ():
-            admin.alter_configs({ConfigResource.broker(None): {POLICY: policy}})
-            assert f"First set {POLICY}=block" in refuses_rollback(host)
-        if has_cap:
-            admin.alter_configs({ConfigResource.broker(None): {POLICY: "block"}})
-        assert host.roll_back() == "1"
-
-
-@pytest.mark.slow
-def test_a_rollback_does_not_expose_a_required_group_to_the_size_limit_of_the_broker(host):
-    host.install("1")
-    give_deleting_cap(host, "1")
-    host.install("2")
-    topics = "ottla.topics=clicks orders:ottla.required.groups=billing prices:1:1:compact:ottla.required.groups=shop"
-    with started(host.root / "var/lib/ottla", topics) as broker, sync.Admin(broker.address) as admin:
-        admin.alter_configs({ConfigResource.broker(None): {"log.retention.bytes": "9000000"}})
-        assert "First set retention.bytes=-1 on these topics: orders;" in refuses_rollback(host)
-        admin.alter_configs({ConfigResource.topic("orders"): {"retention.bytes": "-1"}})
-        assert host.roll_back() == "1"
 
 
 @pytest.mark.slow
@@ -309,7 +276,7 @@ def test_an_upgrade_replaces_the_mirrors_unit_and_restarts_it(host):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.8.0.dev0", "0.11.0.dev0", None], ids=str)
+@pytest.mark.parametrize("version", ["0.8.0.dev0", "0.14.0.dev0", None], ids=str)
 def test_a_host_of_an_early_release_is_left_as_it_is(host, version):
     if version:
         host.install(version)
@@ -318,12 +285,48 @@ def test_a_host_of_an_early_release_is_left_as_it_is(host, version):
         host.write("running", "")
     refused = host.run()
     assert (refused.returncode, (host.root / "running").exists()) == (1, True)
-    assert "through 0.14.0 first" in refused.stderr
+    assert "first upgrade it to 0.15.0" in refused.stderr
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.12.0.dev0", "0.14.0.dev0", "0.20.0"])
+def test_a_rollback_to_an_early_release_is_left_to_the_script_that_knows_its_dangers(host):
+    host.install("2")
+    host.write("opt/ottla-releases/0.14.0.dev0-sum/.built", "")
+    (host.root / "opt/ottla-releases/previous").symlink_to("0.14.0.dev0-sum")
+    assert "check out 0.15.0" in refuses_rollback(host)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["0.15.0.dev0", "0.20.0"])
 def test_a_host_of_a_recent_release_is_upgraded(host, version):
     host.install(version)
     host.install("1")
     assert host.roll_back() == version
+
+
+OLD_PYTHON = "#!/bin/sh\n[ $1 = --version ] && echo Python 3.13.5"
+
+
+@pytest.mark.parametrize(
+    ("options", "file", "reason"),
+    [
+        (["--python", "bin/missing"], "bin/other", "needs Python 3.15, but bin/missing was not found"),
+        (["--python=bin/old"], "bin/old", "needs Python 3.15 or newer, but bin/old is Python 3.13.5"),
+        ([], "bin/python3.15", "but python3.15 is Python 3.13.5"),
+        ([], "hidden-python", "the service cannot use"),
+    ],
+)
+def test_an_unsuitable_python_is_refused_before_any_change(host, options, file, reason):
+    host.write(file, OLD_PYTHON)
+    refused = host.run(*options)
+    assert (refused.returncode, (host.root / "opt").exists()) == (1, False)
+    assert reason in refused.stderr
+
+
+@pytest.mark.slow
+def test_a_rollback_and_uninstalling_need_no_new_python(host):
+    host.install("1")
+    host.install("2")
+    host.write("bin/python3.15", OLD_PYTHON)
+    assert host.roll_back() == "1"
+    assert (host.run("--uninstall", "--replace-units").returncode, list((host.root / "opt").iterdir())) == (0, [])

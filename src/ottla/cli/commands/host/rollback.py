@@ -4,9 +4,7 @@ The arguments and the environment are those of the service's `ottla serve`, sinc
 Each line of the output has a setting's name and the place where it is set, such as `ottla.required.groups of topic
 orders`. The exit code is 1 if the metadata cannot be read.
 
-Two further kinds of line name limits that delete protected records in 0.14.0. If there is a size cap,
-`# size cap: block` has its policy, or `unset`. `# inherits a size limit: orders` names a topic with required groups
-that is subject to the broker's `log.retention.bytes`.
+This module cannot move: if the current release is broken, the script runs the previous release's copy.
 """
 
 import asyncio
@@ -17,10 +15,7 @@ from ottla.broker.metadata.restore_mark import NO_BROKER
 from ottla.broker.metadata.state import MetadataState
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
 from ottla.config.resource_type import ResourceType
-from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING, SINGLE_CAP
 from ottla.engines.expected_logs import read_metadata
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.partitions.registry import directory_paths
@@ -36,10 +31,10 @@ def find_dynamic_settings(serve_arguments: Sequence[str]) -> list[str] | None:
     """
     config = read_storage_config(serve_parser().parse_args(serve_arguments))
     if database_url := config.text("ottla.cluster.database"):
-        return _describe(asyncio.run(_read_cluster_metadata(database_url)), config, CLUSTER_CAP)
+        return sorted(_describe_settings(asyncio.run(_read_cluster_metadata(database_url))))
     for directory in directory_paths(config):
         if (metadata := read_metadata(read_only_filesystem(), directory)) is not None:
-            return _describe(metadata, config, SINGLE_CAP)
+            return sorted(_describe_settings(metadata))
     return None
 
 
@@ -51,19 +46,6 @@ async def _read_cluster_metadata(database_url: str) -> MetadataState:
             return await load_state(connection, cluster_id="")
     finally:
         database.close()
-
-
-def _describe(metadata: MetadataState, config: BrokerConfig, cap_setting: str) -> list[str]:
-    lines = sorted(_describe_settings(metadata))
-    for broker in ("", str(config.node_id)):
-        config = config.with_changes(metadata.configs(ResourceType.BROKER, broker))
-    if config.integer(cap_setting) >= 0:
-        lines.append(f"# size cap: {config.explicit(POLICY_SETTING) or 'unset'}")
-    for topic in metadata.topics():
-        log = LogConfig.resolve(config, {}, topic.configs)
-        if log.ottla_required_groups and log.inherits_retention_bytes and "delete" in log.cleanup_policy:
-            lines.append(f"# inherits a size limit: {topic.name}")
-    return lines
 
 
 def _describe_settings(metadata: MetadataState) -> Iterator[str]:
