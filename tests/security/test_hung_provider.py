@@ -6,6 +6,7 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.health.health import Health
 from ottla.security.sasl.jwks import JWKS_URL, SigningKeys
+from ottla.security.tls.contexts import client_context
 from ottla.testing.clock import ManualClock
 from tests.support.polling import wait_until
 
@@ -14,7 +15,7 @@ def test_a_refresh_that_hangs_is_a_warning_until_it_ends(monkeypatch):
     responds, clock, health = threading.Event(), ManualClock(), Health()
     monkeypatch.setattr(SigningKeys, "_fetch", lambda _: responds.wait() and [{"kid": "a"}])
     responds.set()
-    keys = SigningKeys(BrokerConfig.from_properties({JWKS_URL: "file:keys.json"}), clock, None)
+    keys = SigningKeys(BrokerConfig.from_properties({JWKS_URL: "file:keys.json"}), clock, client_context({}))
     responds.clear()
     clock.advance(86_400)
     keys.keep_fresh(Timers(), health.waits)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from ottla.client.arguments.validation import NON_NEGATIVE, POSITIVE, POSITIVE_INT32, check_settings
 from ottla.client.network.connection import Connection
+lazy from ottla.security.tls.contexts import client_context
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +40,7 @@ class ConnectionSettings:
     def __post_init__(self) -> None:
         ssl: object = self.ssl
         if isinstance(ssl, bool):  # as in asyncio
-            object.__setattr__(self, "ssl", tls.create_default_context() if ssl else None)
+            object.__setattr__(self, "ssl", client_context({}) if ssl else None)
         check_settings(
             self, request_timeout_ms=POSITIVE_INT32, connect_timeout_ms=POSITIVE, connections_max_idle_ms=NON_NEGATIVE
         )

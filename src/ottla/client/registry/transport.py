@@ -25,7 +25,7 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.threads import in_thread, ip_addresses_of
 from ottla.clock import real_monotonic
-lazy from ottla.security.tls.contexts import describe_error
+lazy from ottla.security.tls.contexts import client_context, describe_error
 
 for _name in ("httpx", "httpcore.connection", "httpcore.http11", "httpcore.proxy"):
     client_logger(_name)  # they log each request, possibly on the background loop
@@ -191,7 +191,7 @@ class Transport:
     @cached_property
     def _tls(self) -> ssl.SSLContext:
         if any(endpoint.url.startswith("https:") for endpoint in self._endpoints):
-            return self._settings.ssl or ssl.create_default_context()
+            return self._settings.ssl or client_context({})
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # never used, but cheaper than httpx's default
 
 

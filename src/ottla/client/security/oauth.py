@@ -67,20 +67,17 @@ class _ClientCredentials:
         self._secret = secret
         self._authorization = "Basic " + b64encode(f"{client_id}:{secret}".encode()).decode()
         self._body = urlencode({"grant_type": "client_credentials"} | ({"scope": scope} if scope else {})).encode()
-        self._tls = None
         if ca_path := properties.get("https.ca.location"):
             options = {**options, "ssl.truststore.location": ca_path}
-        if any(name.startswith("ssl.") for name in options):
-            self._tls = renewable_context(client_context, options)
+        self._tls = renewable_context(client_context, options)
 
     def __call__(self) -> tuple[str, float]:
         """Return a new token and its expiry. Raises `OSError` if a retry may succeed, otherwise `ValueError`."""
         now = time.time()
         request = Request(self._url, self._body, HEADERS)
         request.add_unredirected_header("Authorization", self._authorization)
-        context = None if self._tls is None else current_context(self._tls)
         try:
-            with urlopen(request, timeout=TIMEOUT_SECONDS, context=context) as response:
+            with urlopen(request, timeout=TIMEOUT_SECONDS, context=current_context(self._tls)) as response:
                 body = response.read(MAX_RESPONSE_BYTES)
         except HTTPError as error:
             with error:

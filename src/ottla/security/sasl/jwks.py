@@ -45,7 +45,7 @@ class _Unavailable(ConfigError):
 class SigningKeys:
     """A key set that is refreshed periodically, and when it lacks a token's key. Thread-safe and blocking."""
 
-    def __init__(self, config: BrokerConfig, clock: Clock, tls: SSLContext | None) -> None:
+    def __init__(self, config: BrokerConfig, clock: Clock, tls: SSLContext) -> None:
         """Fetch the keys. Raises `ConfigError`."""
         self._url = config.text(JWKS_URL) or ""
         if not self._url.lower().startswith(("https://", "http://", "file:")):

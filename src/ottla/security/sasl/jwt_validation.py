@@ -44,8 +44,7 @@ class SignedTokenValidator:
                     f"sasl.oauthbearer.expected.{claim}: required for signed tokens; "
                     f"to accept any {claim}, set sasl.oauthbearer.allow.unverified.{claim}=true"
                 )
-        has_tls_options = any(name.startswith("ssl.") for name in jaas_options)
-        self.keys = SigningKeys(config, clock, client_context(jaas_options) if has_tls_options else None)
+        self.keys = SigningKeys(config, clock, client_context(jaas_options))
 
     def __call__(self, token: str) -> Identity:
         try:

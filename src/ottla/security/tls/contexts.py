@@ -1,7 +1,9 @@
 """Build `ssl.SSLContext` objects from Kafka's `ssl.*` properties."""
 
+import os
 import re
 import ssl
+import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -10,12 +12,17 @@ from ottla.security.tls.stores import install_trust_store, load_key_store
 
 VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 PREFERRED_TLS13_SUITE: Final = "TLS_AES_256_GCM_SHA384"
+_SYSTEM_AUTHORITIES: Final = "/etc/ssl/certs"
+"""Where `update-ca-certificates` puts the CAs of a Linux system."""
 
 
 def client_context(properties: Mapping[str, str]) -> ssl.SSLContext:
     """Return a context that verifies the server's certificate and, by default, its host name.
 
     Without a trust store it trusts the system's CAs. Raises `ConfigError`.
+
+    Use this instead of `ssl.create_default_context`, whose strict checks refuse a CA from plain `openssl req -x509`.
+    Kafka's clients accept such a CA.
     """
     context = base_context(properties, is_server=False)
     algorithm = properties.get("ssl.endpoint.identification.algorithm", "https").lower()
@@ -23,7 +30,7 @@ def client_context(properties: Mapping[str, str]) -> ssl.SSLContext:
         raise ConfigError(f"ssl.endpoint.identification.algorithm: {algorithm!r} is not https, none or empty")
     context.check_hostname = algorithm == "https"
     if not install_trust_store(context, properties):
-        context.load_default_certs()
+        _trust_system(context)
     if key_store := load_key_store(properties):
         key_store.install(context)
     return context
@@ -49,6 +56,14 @@ def base_context(properties: Mapping[str, str], *, is_server: bool) -> ssl.SSLCo
 def describe_error(error: BaseException) -> str:
     """Return the cause of a TLS failure without OpenSSL's error codes and source locations."""
     return re.sub(r"^\[.*?\] | \(_ssl\.c:\d+\)$", "", str(error))
+
+
+def _trust_system(context: ssl.SSLContext) -> None:
+    context.load_default_certs()
+    # A Python that brings its own OpenSSL, as conda-forge's does, defaults to its own list of public CAs.
+    # That list lacks the private CAs that an administrator has installed.
+    if sys.platform == "linux" and not (os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR")):
+        context.load_verify_locations(capath=_SYSTEM_AUTHORITIES)
 
 
 def _items(text: str | None) -> list[str]:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ottla.cli.common.output import Refused, Unreachable
+from ottla.security.tls.contexts import client_context
 from ottla.system.addresses import is_loopback_address
 from ottla.web.listening import parse_address
 
@@ -38,7 +39,7 @@ class Mail:
         try:
             with closing(self._connect(own_name)) as server:
                 if self.needs_starttls:
-                    server.starttls(context=ssl.create_default_context())
+                    server.starttls(context=client_context({}))
                 server.ehlo_or_helo_if_needed()
                 if self.user:
                     self._log_in(server)
@@ -52,9 +53,7 @@ class Mail:
     def _connect(self, own_name: str) -> smtplib.SMTP:
         host, port = parse_address("--smtp", self.server)
         if port == _TLS_PORT:
-            return smtplib.SMTP_SSL(
-                host, port, own_name, timeout=_TIMEOUT_SECONDS, context=ssl.create_default_context()
-            )
+            return smtplib.SMTP_SSL(host, port, own_name, timeout=_TIMEOUT_SECONDS, context=client_context({}))
         return smtplib.SMTP(host, port, own_name, timeout=_TIMEOUT_SECONDS)
 
     def _log_in(self, server: smtplib.SMTP) -> None:
