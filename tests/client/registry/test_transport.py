@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import socket
 import subprocess
 import sys
@@ -155,25 +156,72 @@ def test_a_silent_address_does_not_hide_the_others_of_its_host(monkeypatch):
 
 
 def test_the_client_works_without_the_private_attributes_of_httpx(monkeypatch):
-    class PublicClient:
+    class PublicTransport(httpx.AsyncBaseTransport):
         def __init__(self, **options):
-            self.real = real_class(**options)
+            real = real_class(**options)
+            self.handle_async_request, self.aclose = real.handle_async_request, real.aclose
 
-        def __getattr__(self, name):
-            if name.startswith("_"):
-                raise AttributeError(name)
-            return getattr(self.real, name)
-
-        async def __aenter__(self):
-            return self
-
-        async def __aexit__(self, *_):
-            await self.aclose()
-
-    real_class = httpx.AsyncClient
-    monkeypatch.setattr(httpx, "AsyncClient", PublicClient)
+    real_class = httpx.AsyncHTTPTransport
+    monkeypatch.setattr(httpx, "AsyncHTTPTransport", PublicTransport)
     with scripted_registry(SUBJECTS) as server:
         assert asyncio.run(client(server.url).subjects()) == ["a", "b"]
+
+
+@pytest.fixture
+def proxy(monkeypatch):
+    """A server that stands in for a proxy. Every name leads to this machine, and no variable names a proxy yet."""
+
+    async def ip_addresses_of(host, port):
+        return ["127.0.0.1"]
+
+    monkeypatch.setattr("ottla.client.registry.transport.ip_addresses_of", ip_addresses_of)
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    with scripted_registry() as server:
+        server.default = 200, ["proxied"]
+        yield server
+
+
+@pytest.mark.parametrize(
+    ("host", "no_proxy", "is_proxied"),
+    [
+        ("registry.test", "", True),
+        ("registry.test", "localhost,127.0.0.0/8,[::1],fd07:b51a:cc66:f0::/64", True),
+        ("registry.test", "fd07:b51a:cc66:f0::/64, .test", False),
+        ("registry.test", "registry.test:PORT", False),
+        ("registry.test", "registry.test:1", True),
+        ("registry.test", "*", False),
+        ("[fd07::1]", "fd07::1", False),
+        ("[fd07::1]", "[fd07::1]", False),
+        ("localhost", "", False),
+    ],
+)
+def test_no_proxy_decides_which_urls_use_the_proxy(proxy, monkeypatch, host, no_proxy, is_proxied):
+    with scripted_registry(SUBJECTS) as server:
+        monkeypatch.setenv("HTTP_PROXY", proxy.url)
+        monkeypatch.setenv("NO_PROXY", no_proxy.replace("PORT", str(server.server_port)))
+        subjects = asyncio.run(client(f"http://{host}:{server.server_port}").subjects())
+    assert subjects == (["proxied"] if is_proxied else ["a", "b"])
+
+
+def test_each_url_of_an_open_client_has_its_own_route(proxy, monkeypatch):
+    async def subjects(registry):
+        async with registry:
+            return await registry.subjects()
+
+    monkeypatch.setenv("ALL_PROXY", proxy.url.replace("http://", "ann:secret@"))
+    with scripted_registry() as local:
+        local.failure = 503, b""
+        assert asyncio.run(subjects(client(f"{local.url},http://registry.test"))) == ["proxied"]
+    assert (len(local.paths), proxy.paths) == (1, ["http://registry.test/subjects"])
+    assert proxy.headers[0]["Proxy-Authorization"] == "Basic " + b64encode(b"ann:secret").decode()
+
+
+def test_an_unsupported_proxy_is_refused_without_its_password(proxy, monkeypatch):
+    monkeypatch.setenv("HTTP_PROXY", "ftp://ann:secret@proxy.test")
+    message = str(failure(client("http://registry.test").subjects()))
+    assert "HTTP_PROXY" in message
+    assert "secret" not in message
 
 
 def test_an_outage_names_each_url_and_its_cause():

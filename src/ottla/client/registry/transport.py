@@ -13,6 +13,7 @@ from functools import cached_property
 from http import HTTPStatus
 from typing import Any, Final, cast
 from urllib.parse import urlsplit
+lazy from urllib.request import getproxies, proxy_bypass
 
 import httpcore
 import httpx
@@ -25,6 +26,7 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.threads import in_thread, ip_addresses_of
 from ottla.clock import real_monotonic
+from ottla.system.addresses import is_loopback_host
 lazy from ottla.security.tls.contexts import client_context, describe_error
 
 for _name in ("httpx", "httpcore.connection", "httpcore.http11", "httpcore.proxy"):
@@ -82,21 +84,23 @@ class Transport:
         self._settings = settings
         self._url_login = next((endpoint.login for endpoint in endpoints if endpoint.login), None)
         self._network = _Network()
-        self._pool: tuple[asyncio.AbstractEventLoop, httpx.AsyncClient] | None = None
+        self._pool: tuple[asyncio.AbstractEventLoop, dict[str, httpx.AsyncClient]] | None = None
+        """A client for each URL, because only some of them may need a proxy."""
         self.latest_failure: Outage | None = None
         """The latest attempt that found the registry unavailable, unless one has succeeded since."""
 
     async def open(self) -> None:
         """Start to reuse connections on the running loop."""
-        client = None if self._pool else await self._new_client()
-        if client is not None and self._pool is None:  # another task may have been faster
-            self._pool = asyncio.get_running_loop(), client
+        if self._pool is None:
+            clients = {endpoint.url: await self._new_client(endpoint.url) for endpoint in self._endpoints}
+            self._pool = self._pool or (asyncio.get_running_loop(), clients)  # another task may have been faster
 
     async def close(self) -> None:
         """Close the reused connections."""
         pool, self._pool = self._pool, None
         if pool is not None:
-            await pool[1].aclose()
+            for client in pool[1].values():
+                await client.aclose()
 
     async def request(self, method: str, path: str, query: Mapping[str, str], body: object = None) -> Any:
         """Return the JSON of a successful response. Raises `RegistryError`."""
@@ -132,7 +136,7 @@ class Transport:
                 authorization, secret = await self._credentials(endpoint)
                 headers |= {"Authorization": authorization} if authorization else {}
                 async with (
-                    self._client() as client,
+                    self._client(endpoint.url) as client,
                     client.stream(method, endpoint.url + path, params=query, headers=headers, content=content) as reply,
                 ):
                     async for chunk in reply.aiter_bytes():
@@ -167,26 +171,23 @@ class Transport:
         return (f"Basic {b64encode(':'.join(login).encode()).decode()}", login[1]) if login else ("", "")
 
     @asynccontextmanager
-    async def _client(self) -> AsyncIterator[httpx.AsyncClient]:
+    async def _client(self, url: str) -> AsyncIterator[httpx.AsyncClient]:
         if self._pool is not None and self._pool[0] is asyncio.get_running_loop():
-            yield self._pool[1]
+            yield self._pool[1][url]
         else:
-            async with await self._new_client() as client:
+            async with await self._new_client(url) as client:
                 yield client
 
-    async def _new_client(self) -> httpx.AsyncClient:
+    async def _new_client(self, url: str) -> httpx.AsyncClient:
         """Uses a thread, because httpx imports modules and TLS reads the system's CAs."""
-        is_local = all(_is_loopback(endpoint.url) for endpoint in self._endpoints)  # a proxy cannot reach those
         try:
-            client = await in_thread(lambda: httpx.AsyncClient(verify=self._tls, timeout=None, trust_env=not is_local))
+            transport = await in_thread(lambda: httpx.AsyncHTTPTransport(verify=self._tls, proxy=_proxy_for(url)))
         except ValueError, ImportError, httpx.InvalidURL:  # their messages may quote the proxy's password
             raise RegistryError("the proxy in HTTP_PROXY, HTTPS_PROXY or ALL_PROXY is not supported") from None
-        # httpx has no option for this, and a transport of our own would ignore the proxy variables. If a later version
-        # renames these private attributes, it opens its sockets itself.
-        for transport in (getattr(client, "_transport", None), *getattr(client, "_mounts", {}).values()):
-            if hasattr(pool := getattr(transport, "_pool", None), "_network_backend"):
-                cast(Any, pool)._network_backend = self._network
-        return client
+        # httpx has no option for this. If a later version renames these private attributes, it opens its own sockets.
+        if hasattr(pool := getattr(transport, "_pool", None), "_network_backend"):
+            cast(Any, pool)._network_backend = self._network
+        return httpx.AsyncClient(transport=transport, timeout=None, trust_env=False)
 
     @cached_property
     def _tls(self) -> ssl.SSLContext:
@@ -195,8 +196,22 @@ class Transport:
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # never used, but cheaper than httpx's default
 
 
-def _is_loopback(url: str) -> bool:
-    return re.fullmatch(r"localhost|127(\.\d+){3}|::1", urlsplit(url).hostname or "") is not None
+def _proxy_for(url: str) -> httpx.Proxy | None:
+    """Return the proxy that the environment names for a URL.
+
+    urllib reads the variables, because httpx fails on entries of NO_PROXY that it cannot parse, such as an IPv6 range.
+    """
+    parts = urlsplit(url)
+    host = parts.hostname or ""
+    if is_loopback_host(host):  # a proxy would reach its own machine
+        return None
+    proxies = getproxies()
+    proxy = proxies.get(parts.scheme) or proxies.get("all")
+    # NO_PROXY can name a host with its port, or an IPv6 address without its brackets.
+    if not proxy or proxy_bypass(parts.netloc) or proxy_bypass(host):
+        return None
+    proxy = proxy if "://" in proxy else f"http://{proxy}"
+    return httpx.Proxy(proxy, ssl_context=client_context({}) if proxy.startswith("https:") else None)
 
 
 def _describe_failure(error: BaseException) -> str:
