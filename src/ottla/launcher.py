@@ -42,7 +42,7 @@ def program(module: str) -> list[str]:
     path = [*map(str, sys.path), _IMPORT_ROOT]
     take_path = f"sys.path[:] = [sys.argv.pop(1) for _ in range({len(path)})]"  # one argument could get too long
     code = f"import sys; {take_path}; from {__name__} import run; run({module!a}, {__version__!a})"
-    return ["-P", "-c", code, *path]
+    return ["-P", "-X", "lazy_imports=normal", "-c", code, *path]  # httpcore fails under PYTHON_LAZY_IMPORTS=all
 
 
 def run(module: str, version: str) -> None:

@@ -30,6 +30,7 @@ _KAFKA_SCRIPTS = {
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run one command and exit: 0 done, 1 failed, 2 usage error, 3 cluster unreachable."""
+    sys.set_lazy_imports("normal")  # httpcore and pyarrow fail under PYTHON_LAZY_IMPORTS=all
     words = list(sys.argv[1:] if arguments is None else arguments)
     exit_on_interrupt()
     open_missing_streams()
