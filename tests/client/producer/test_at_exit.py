@@ -1,5 +1,6 @@
 """Records that are enqueued while the process exits are delivered, or their loss is reported."""
 
+import multiprocessing
 import os
 import subprocess
 import sys
@@ -258,3 +259,28 @@ def test_enqueue_raises_once_the_interpreter_has_stopped_the_thread(run):
     values, messages = run(FINALIZER)
     assert values == []
     assert "the interpreter is shutting down" in messages
+
+
+WORKERS = """
+import multiprocessing, os
+from concurrent.futures import ProcessPoolExecutor
+from ottla.client import ProducerSettings, sync
+
+producer = sync.LazyProducer(os.environ["ADDRESS"], settings=ProducerSettings(linger_ms=50_000))
+
+def work(value):
+    assert not producer.enqueue("t", value).is_done
+
+if __name__ == "__main__":
+    for method in multiprocessing.get_all_start_methods():
+        with ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
+            pool.submit(work, method).result()
+"""
+
+
+def test_a_worker_delivers_its_buffer_however_it_was_started(ottla_broker, tmp_path):
+    """A fork server, which is Linux's default, imports the program and then forks each worker."""
+    (tmp_path / "program.py").write_text(WORKERS)
+    environment = os.environ | {"ADDRESS": ottla_broker.address}
+    subprocess.run([sys.executable, tmp_path / "program.py"], env=environment, timeout=100, check=True)
+    assert [record.value.decode() for record in ottla_broker.records("t")] == multiprocessing.get_all_start_methods()
