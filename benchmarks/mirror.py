@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from benchmarks.processes import Running
 from benchmarks.report import Sheet, progress, publish
-from benchmarks.systems import KAFKA_JVM, SYSTEMS, Unavailable, kafka_home, ottla_program, prepare_mirrormaker
+from benchmarks.systems import KAFKA_JVM, SYSTEMS, kafka_home, ottla_program
 from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S
 from ottla.client import Consumer, Producer
@@ -73,7 +73,7 @@ def mirrormaker_command(source: str, target: str, topic: str, folder: Path) -> l
     return [
         *("java", "-Xms256M", "-Xmx2G", *options),  # the heap of connect-mirror-maker.sh
         f"-Dlog4j2.configurationFile={kafka_home()}/log4j2.properties",
-        *("-cp", f"{prepare_mirrormaker()}/*", "org.apache.kafka.connect.mirror.MirrorMaker", str(properties)),
+        *("-cp", f"{kafka_home()}/libs/*", "org.apache.kafka.connect.mirror.MirrorMaker", str(properties)),
     ]
 
 
@@ -223,22 +223,14 @@ def main() -> None:
     options, sheet = parser.parse_args(), Sheet()
     for name in ("kafka", "ottla"):
         SYSTEMS[name].prepare()
-    copiers, limits = [MIRRORMAKER, OTTLA], dict[str, float](LIMITS)
-    try:
-        prepare_mirrormaker()
-    except Unavailable as reason:
-        progress(str(reason))
-        sheet.note("Not measured: MirrorMaker 2, because Maven could not download it.")
-        copiers.remove(MIRRORMAKER)
     with started(SYSTEMS["kafka"]) as source:
-        for copier in copiers:
+        for copier in (MIRRORMAKER, OTTLA):
             measure(copier, source, options.rounds, options.seconds, sheet)
-    *others, ours = ({row: statistics.median(found) for row, found in one.items()} for one in sheet.cells.values())
+    theirs, ours = ({row: statistics.median(found) for row, found in one.items()} for one in sheet.cells.values())
+    alone, in_all = (ours[row] / theirs[row] for row in (COPIER_CPU, TOTAL_CPU))
     text = sheet.format()
-    for theirs in others:
-        alone, in_all = (ours[row] / theirs[row] for row in (COPIER_CPU, TOTAL_CPU))
-        text += f"\n\nOttla ÷ MirrorMaker in CPU per GB: {alone:.2f} for the copier, {in_all:.2f} with both brokers."
-        limits[COPIER_CPU] = theirs[COPIER_CPU] * MAX_CPU_RATIO
+    text += f"\n\nOttla ÷ MirrorMaker in CPU per GB: {alone:.2f} for the copier, {in_all:.2f} with both brokers."
+    limits = {**LIMITS, COPIER_CPU: theirs[COPIER_CPU] * MAX_CPU_RATIO}
     publish(text, options.write, "mirror", options.rounds)
     if missed := [f"{row} is above {limit:g}" for row, limit in limits.items() if ours[row] > limit]:
         sys.exit("; ".join(missed))

@@ -63,18 +63,6 @@ def prepare_loadgen() -> Path:
     return made
 
 
-def prepare_mirrormaker() -> Path:
-    """Download MirrorMaker 2 where it is missing or old; returns the directory of its libraries."""
-    made, source = CACHE / "mirrormaker/complete", TOOLS / "mirrormaker/pom.xml"
-    libraries = made.with_name("lib")
-    if not _is_newer(made, source):
-        shutil.rmtree(libraries, ignore_errors=True)
-        copy = ["dependency:copy-dependencies", "-DincludeScope=runtime", f"-DoutputDirectory={libraries}"]
-        _run(["mvn", "-q", "-B", "-f", str(source), *copy], "mirrormaker")
-        made.touch()
-    return libraries
-
-
 def _compile(name: str) -> None:
     made, source = CACHE / name, TOOLS / f"{name}.c"
     if not _is_newer(made, source):

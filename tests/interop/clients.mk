@@ -14,7 +14,6 @@ KAFKA := .cache/kafka-4.4.0
 KAFKA_3 := .cache/kafka-3.9.1
 CLASS_ARCHIVE := $(KAFKA)/classes.jsa
 JAVA := .cache/interop/java/WordCount.class
-CONNECT := .cache/interop/connect/.complete
 OLDEST_JAVA := .cache/interop/oldest-java/.complete
 NODE_RDKAFKA := .cache/interop/node-rdkafka/node_modules/.package-lock.json
 KAFKA_PYTHON := .cache/interop/kafka-python/kafka_python-3.0.12/PKG-INFO
@@ -22,77 +21,58 @@ FRANZ_TESTS := .cache/interop/franz-tests
 LIBRDKAFKA := .cache/interop/librdkafka
 FLINK := .cache/interop/flink
 
-$(FRANZ): $(wildcard tests/interop/clients/go/*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ .
+KAFKA_INPUTS := tools/kafka-home $(wildcard tools/maven/*.xml)
+GO_INPUTS := $(wildcard $(addprefix tests/interop/clients/go/,go.* *.go */*.go))
+JAVAC := javac --release 25
 
-$(FRANZ_SHARE): $(wildcard tests/interop/clients/go-share/*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go-share && go build -mod=readonly -o $(CURDIR)/$@ .
+$(FRANZ): $(GO_INPUTS)
+	@mkdir -p $(@D) && go -C tests/interop/clients/go build -o $(CURDIR)/$@ .
 
-# With the newer franz-go: 1.20.6 can skip records when it aborts just after a leader change.
-$(FRANZ_TRANSACTIONS): $(wildcard tests/interop/clients/go-share/transactions/* tests/interop/clients/go-share/go.*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go-share && go build -mod=readonly -o $(CURDIR)/$@ ./transactions
-
-$(FRANZ_REGISTRY): $(wildcard tests/interop/clients/go/registry/* tests/interop/clients/go/go.*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ ./registry
-
-# Quix Streams requires an older confluent-kafka, so it gets its own environment.
-$(QUIX): tests/interop/clients/quix/requirements.txt
-	@$(PYTHON) -m venv $(@D) && $(@D)/bin/pip --disable-pip-version-check install -q --no-compile --no-deps -r $< && touch $@
+$(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY): $(FRANZ)-%: $(GO_INPUTS)
+	@mkdir -p $(@D) && go -C tests/interop/clients/go build -o $(CURDIR)/$@ ./$*
 
 $(LESSON): $(wildcard tests/interop/clients/lesson/*)
-	@mkdir -p $(@D) && cd tests/interop/clients/lesson && go build -o $(CURDIR)/$@ .
+	@mkdir -p $(@D) && go -C tests/interop/clients/lesson build -o $(CURDIR)/$@ .
 
-$(KAFKAJS): $(wildcard tests/interop/clients/js/package*.json)
-	@mkdir -p .cache/interop/js && cp tests/interop/clients/js/package*.json tests/interop/clients/js/.npmrc .cache/interop/js
-	@npm ci --silent --no-audit --no-fund --prefix .cache/interop/js && touch $@
+# Quix Streams cannot be installed on Python 3.15 yet, and it requires an older confluent-kafka than the other tests use.
+$(QUIX): tests/interop/clients/quix/requirements.txt
+	@rm -rf $(@D) && micromamba create -q -y -p $(CURDIR)/$(@D) -c conda-forge python=3.14 pip
+	@$(@D)/bin/python -m pip --disable-pip-version-check install -q --root-user-action ignore --no-compile --no-deps -r $< && touch $@
 
-$(KAFKAJS_REGISTRY): $(wildcard tests/interop/clients/js-registry/package*.json)
-	@mkdir -p .cache/interop/js-registry
-	@cp tests/interop/clients/js-registry/package*.json tests/interop/clients/js-registry/.npmrc .cache/interop/js-registry
-	@cd .cache/interop/js-registry && npm ci --silent --no-audit --no-fund --ignore-scripts && touch $(CURDIR)/$@
+# node-rdkafka links the system's librdkafka if librdkafka-dev is installed; building the bundled copy takes minutes.
+$(NODE_RDKAFKA): export BUILD_LIBRDKAFKA = $(if $(wildcard /usr/include/librdkafka/rdkafka.h),0,1)
+$(NODE_RDKAFKA): export JOBS = $(WORKERS)
+$(NODE_RDKAFKA): export npm_config_nodedir = $(shell node -p 'path.resolve(process.execPath, "../..")')
+$(KAFKAJS_REGISTRY): export npm_config_ignore_scripts = true
+$(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(NODE_RDKAFKA): .cache/interop/%/node_modules/.package-lock.json: \
+		$(addprefix tests/interop/clients/%/,package.json package-lock.json .npmrc)
+	@mkdir -p .cache/interop/$* && cp $^ .cache/interop/$*
+	@npm ci --loglevel=error --no-audit --no-fund --prefix .cache/interop/$* >/dev/null && touch $@
 
-$(PROZESS): $(wildcard tests/interop/clients/prozess/package*.json)
-	@mkdir -p .cache/interop/prozess
-	@cp tests/interop/clients/prozess/package*.json tests/interop/clients/prozess/.npmrc .cache/interop/prozess
-	@npm ci --silent --no-audit --no-fund --prefix .cache/interop/prozess && touch $@
-
-$(JAFKA): $(wildcard tests/interop/clients/jafka/*)
-	@mvn -q -B -f tests/interop/clients/jafka/pom.xml dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/.cache/interop/jafka/lib
-	@javac -cp ".cache/interop/jafka/lib/*" -d .cache/interop/jafka/classes tests/interop/clients/jafka/JafkaClient.java
-
-$(KAFKA)/complete: tools/kafka-home
-	@tools/kafka-home $(KAFKA) 4.4.0 && touch $@
+$(KAFKA)/complete $(KAFKA_3)/complete: .cache/kafka-%/complete: $(KAFKA_INPUTS)
+	@tools/kafka-home $(@D) $* && touch $@
 
 # Halves the startup of Kafka's tools. This one loads the classes of the producer, the consumer and the admin client.
 $(CLASS_ARCHIVE): $(KAFKA)/complete | $(INSTALLED)
 	@KAFKA_OPTS=-XX:ArchiveClassesAtExit=$@ $(BIN)/ottla run -- sh -c '$(KAFKA)/bin/kafka-e2e-latency.sh \
 		--bootstrap-server $$KAFKA_BOOTSTRAP_SERVERS --topic t --num-records 1 --record-size 1 --producer-acks all' >/dev/null
 
-$(KAFKA_3)/complete: tools/kafka-home
-	@tools/kafka-home $(KAFKA_3) 3.9.1 && touch $@
-
 $(JAVA): $(KAFKA)/complete $(wildcard tests/interop/clients/java/*)
-	@javac -cp "$(KAFKA)/libs/*" -d $(@D) tests/interop/clients/java/*.java
+	@$(JAVAC) -cp "$(KAFKA)/libs/*" -d $(@D) tests/interop/clients/java/*.java
 
-$(CONNECT) $(OLDEST_JAVA) $(FLINK)/.complete: .cache/interop/%/.complete: tests/interop/clients/%/pom.xml
-	@mvn -q -B -f $< dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory=$(CURDIR)/$(@D)/lib
-	@touch $@
+$(OLDEST_JAVA) $(FLINK)/.complete .cache/interop/jafka/.complete: .cache/interop/%/.complete: tests/interop/clients/%/pom.xml tools/maven/parent.xml
+	@rm -rf $(@D)/lib && mvn -q -B -f $< -DoutputDirectory=$(CURDIR)/$(@D)/lib && touch $@
 
-# Links the system's librdkafka if librdkafka-dev is installed; building the bundled copy takes minutes.
-$(NODE_RDKAFKA): $(wildcard tests/interop/clients/node-rdkafka/package*.json)
-	@mkdir -p .cache/interop/node-rdkafka
-	@cp tests/interop/clients/node-rdkafka/package*.json tests/interop/clients/node-rdkafka/.npmrc .cache/interop/node-rdkafka
-	@BUILD_LIBRDKAFKA=$(if $(wildcard /usr/include/librdkafka/rdkafka.h),0,1) JOBS=$(WORKERS) \
-		npm_config_nodedir=$$(node -p 'path.resolve(process.execPath, "../..")') \
-		npm ci --silent --no-audit --no-fund --prefix .cache/interop/node-rdkafka && touch $@
+$(JAFKA): tests/interop/clients/jafka/JafkaClient.java .cache/interop/jafka/.complete
+	@$(JAVAC) -cp ".cache/interop/jafka/lib/*" -d $(@D) $<
 
 $(KAFKA_PYTHON): tests/interop/suites/kafka-python.lock $(DEPENDENCIES)
 	@$(PIP) download -q --no-deps --no-build-isolation --no-binary kafka-python \
 		--require-hashes -r $< -d .cache/interop/kafka-python
 	@tar -xzf .cache/interop/kafka-python/kafka_python-3.0.12.tar.gz -C .cache/interop/kafka-python && touch $@
 
-$(FRANZ_TESTS): $(wildcard tests/interop/clients/go-share/go.*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go-share && go test -mod=readonly -vet=off -c -o $(CURDIR)/$@ github.com/twmb/franz-go/pkg/kgo
+$(FRANZ_TESTS): $(wildcard tests/interop/clients/go/go.*)
+	@mkdir -p $(@D) && go -C tests/interop/clients/go test -vet=off -c -o $(CURDIR)/$@ github.com/twmb/franz-go/pkg/kgo
 
 # Confluent's npm package contains librdkafka's source with its tests.
 $(LIBRDKAFKA)/configure: tests/interop/suites/librdkafka.sha256
@@ -104,4 +84,4 @@ $(LIBRDKAFKA)/tests/test-runner: $(LIBRDKAFKA)/configure
 		make -j$(WORKERS) libs && make -j$(WORKERS) -C tests build; } > build.log 2>&1 || { tail -50 build.log >&2; exit 1; }
 
 $(FLINK)/NumberRecords.class: tests/interop/clients/flink/NumberRecords.java $(FLINK)/.complete
-	@javac -cp "$(FLINK)/lib/*" -d $(@D) $<
+	@$(JAVAC) -cp "$(FLINK)/lib/*" -d $(@D) $<

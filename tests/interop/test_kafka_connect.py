@@ -5,7 +5,6 @@ worker that comes after one that was killed knows nothing else.
 """
 
 import json
-import os
 import re
 import urllib.error
 import urllib.request
@@ -15,14 +14,13 @@ from typing import Final
 
 import pytest
 
-from tests.interop.brokers import ROOT, Broker
-from tests.interop.clients.jvm import java
+from tests.interop.brokers import Broker
+from tests.interop.clients.jvm import OUR_CLASS_PATH, java
 from tests.support.ports import find_free_port
 from tests.support.process import ServerProcess
 
 pytestmark = pytest.mark.soak
 
-LIBRARIES: Final = Path(os.environ.get("CONNECT", ROOT / ".cache/interop/connect")) / "lib/*"
 WORKER: Final = "org.apache.kafka.connect.cli.ConnectDistributed"
 FILE_CONNECTORS: Final = "org.apache.kafka.connect.file."
 SETTINGS: Final = (
@@ -63,7 +61,7 @@ class Worker:
         properties = folder / f"worker-{number}.properties"
         properties.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
         log = folder / f"worker-{number}.log"
-        self.process = ServerProcess(java([str(LIBRARIES)], WORKER, str(properties)), log)
+        self.process = ServerProcess(java(OUR_CLASS_PATH, WORKER, str(properties)), log)
 
     def put_connector(self, name: str, kind: str, settings: Mapping[str, str]) -> None:
         """Create a connector, as soon as the worker takes it."""

@@ -15,7 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"sort"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -76,7 +76,7 @@ func create(ctx context.Context, address, topic string, settings []string) error
 	configs := map[string]*string{}
 	for _, setting := range settings {
 		key, value, _ := strings.Cut(setting, "=")
-		configs[key] = kadm.StringPtr(value)
+		configs[key] = new(value)
 	}
 	answer, err := kadm.NewClient(client).CreateTopic(ctx, 1, 1, configs, topic)
 	return errors.Join(err, answer.Err)
@@ -155,13 +155,13 @@ func administer(ctx context.Context, address, topic string) error {
 	admin := kadm.NewClient(client)
 	seen := map[string]any{}
 
-	created, err := admin.CreateTopic(ctx, 2, 1, map[string]*string{"retention.ms": kadm.StringPtr("3600000")}, topic)
+	created, err := admin.CreateTopic(ctx, 2, 1, map[string]*string{"retention.ms": new("3600000")}, topic)
 	seen["created"] = []any{name(err), created.NumPartitions, created.ReplicationFactor}
 	_, err = admin.CreateTopic(ctx, 2, 1, nil, topic)
 	seen["created again"] = name(err)
 	_, err = admin.CreateTopic(ctx, 1, 3, nil, topic+"-three")
 	seen["three copies"] = name(err)
-	_, err = admin.CreateTopic(ctx, 1, 1, map[string]*string{"no.such.setting": kadm.StringPtr("1")}, topic+"-bad")
+	_, err = admin.CreateTopic(ctx, 1, 1, map[string]*string{"no.such.setting": new("1")}, topic+"-bad")
 	seen["bad setting"] = name(err)
 
 	base := time.Now().Add(-time.Minute) // within the retention time
@@ -194,7 +194,7 @@ func administer(ctx context.Context, address, topic string) error {
 	seen["partitions"] = []any{name(err), len(described[topic].Partitions)}
 
 	_, err = admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{
-		{Op: kadm.SetConfig, Name: "cleanup.policy", Value: kadm.StringPtr("compact")},
+		{Op: kadm.SetConfig, Name: "cleanup.policy", Value: new("compact")},
 	}, topic)
 	seen["altered"] = name(err)
 	configs, err := admin.DescribeTopicConfigs(ctx, topic)
@@ -212,8 +212,7 @@ func administer(ctx context.Context, address, topic string) error {
 
 // name returns the name of a Kafka error, "" for none.
 func name(err error) string {
-	var of *kerr.Error
-	if errors.As(err, &of) {
+	if of, ok := errors.AsType[*kerr.Error](err); ok {
 		return of.Message
 	}
 	if err != nil {
@@ -243,7 +242,7 @@ func settings(found kadm.ResourceConfigs, err error) any {
 			}
 		}
 	}
-	sort.Strings(rows)
+	slices.Sort(rows)
 	return rows
 }
 

@@ -3,9 +3,10 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"os"
 	"os/signal"
-	"sort"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -42,12 +43,8 @@ func (says *memberSays) change(topic string, partitions map[string][]int32, isOw
 			delete(says.owned, partition)
 		}
 	}
-	now := []int32{}
-	for partition := range says.owned {
-		now = append(now, partition)
-	}
-	sort.Slice(now, func(i, j int) bool { return now[i] < now[j] })
-	return now
+	// An empty slice, because nil would be printed as null.
+	return append([]int32{}, slices.Sorted(maps.Keys(says.owned))...)
 }
 
 // beMember reads a topic as a member of a classic group until it gets SIGTERM, and then leaves.

@@ -1,15 +1,13 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- What Jafka's own Java client needs: mvn dependency:copy-dependencies -->
+<!-- Jafka, with its own Java client. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>ottla.interop</groupId>
+  <parent>
+    <groupId>ottla</groupId><artifactId>parent</artifactId><version>1</version>
+    <relativePath>../../../../tools/maven/parent.xml</relativePath>
+  </parent>
   <artifactId>jafka-client</artifactId>
-  <version>1</version>
   <dependencies>
-    <dependency>
-      <groupId>io.jafka</groupId>
-      <artifactId>jafka</artifactId>
-      <version>3.0.6</version>
-    </dependency>
+    <dependency><groupId>io.jafka</groupId><artifactId>jafka</artifactId><version>3.0.6</version></dependency>
   </dependencies>
 </project>

@@ -122,7 +122,7 @@ func fetch(address string, topic string, partition uint32, offset uint64) ([][]b
 		return nil, err
 	}
 	values := [][]byte{}
-	for range int(count) {
+	for range count {
 		var size uint32
 		if err := binary.Read(connection, binary.BigEndian, &size); err != nil {
 			return nil, err

@@ -1,16 +1,13 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The oldest Java client that Kafka 4 serves (KIP-896). mvn dependency:copy-dependencies -->
+<!-- The oldest Java client that Kafka 4 serves (KIP-896). -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>ottla.interop</groupId>
+  <parent>
+    <groupId>ottla</groupId><artifactId>parent</artifactId><version>1</version>
+    <relativePath>../../../../tools/maven/parent.xml</relativePath>
+  </parent>
   <artifactId>oldest-java</artifactId>
-  <version>1</version>
-  <packaging>pom</packaging>
   <dependencies>
-    <dependency>
-      <groupId>org.apache.kafka</groupId>
-      <artifactId>kafka-clients</artifactId>
-      <version>2.1.0</version>
-    </dependency>
+    <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-clients</artifactId><version>2.1.0</version></dependency>
   </dependencies>
 </project>

@@ -46,9 +46,9 @@ func main() {
 		}
 	}
 
-	var refusal *sr.ResponseError
 	_, err := registry.CreateSchema(ctx, subject, sr.Schema{Schema: `{"type":"string"}`, Type: sr.TypeJSON})
-	if !errors.As(err, &refusal) {
+	refusal, isRefused := errors.AsType[*sr.ResponseError](err)
+	if !isRefused {
 		log.Fatal("an incompatible schema gave: ", err)
 	}
 	set := registry.SetCompatibility(ctx, sr.SetCompatibility{Level: sr.CompatFull}, subject)[0]

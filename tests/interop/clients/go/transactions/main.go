@@ -4,7 +4,7 @@ package main
 import (
 	"context"
 	"log"
-	"math/rand"
+	"math/rand/v2"
 	"os"
 	"time"
 
@@ -28,7 +28,7 @@ func main() {
 	seed, name := kgo.SeedBrokers(os.Args[1]), os.Args[2]
 	session := must(kgo.NewGroupTransactSession(seed,
 		kgo.TransactionalID(name), kgo.ConsumerGroup(name), kgo.InstanceID(name), kgo.ConsumeTopics(name+"-in"),
-		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.RequireStableFetchOffsets(),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.MetadataMinAge(100*time.Millisecond)))
 	// Settle the previous run's transaction first; its pending offsets would block the consumer.
 	_, _, err := session.Client().ProducerID(ctx)
@@ -40,6 +40,6 @@ func main() {
 		})
 		check(session.Begin())
 		check(session.ProduceSync(ctx, output...).FirstErr())
-		must(session.End(ctx, rand.Intn(4) != 0))
+		must(session.End(ctx, rand.N(4) != 0))
 	}
 }

@@ -1,6 +1,4 @@
 // franz-share ADDRESS NAME COUNT [RECORD_LIMIT]: first acknowledges each record as its value says, then accepts it.
-//
-// A module of its own, because share groups need a later franz-go than the other tests cover.
 package main
 
 import (
