@@ -185,12 +185,12 @@ $(POSTGRESQL_18)/bin/postgres:
 # It has its own Python, because it runs as another user if the tests run as root.
 $(PATRONI):
 	@micromamba create -q -y -p $(CURDIR)/.cache/patroni -c conda-forge etcd python=3.15 pip
-	@$(@D)/python -m pip --disable-pip-version-check install -q 'patroni[etcd3,psycopg2-binary]==4.1.5'
+	@$(@D)/python -m pip --disable-pip-version-check install -q 'patroni[etcd3,psycopg2-binary]==4.1.6'
 
 $(SEAWEEDFS):
 	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18
 
-clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY) $(QUIX) $(LESSON) $(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA)
+clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY) $(QUIX) $(LESSON) $(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(JAFKA) $(JAVA) $(OLDEST_JAVA)
 
 interop: interop-ottla interop-kafka ## run third-party clients against the broker; needs the programs that .ci/run installs
 

@@ -24,7 +24,7 @@ def test_franz_go_administers(broker: Broker, topic: str) -> None:
         "starts": {"0": 0, "1": 0},
         "ends": {"0": 10, "1": 0},
         "after 4.5 s": {"0": 5, "1": 0},
-        "newest": {"0": 9, "1": 0},
+        "newest": {"0": 9, "1": -1},
         "deleted to": ["", 3],
         "starts after": {"0": 3, "1": 0},
         "grown": "",
