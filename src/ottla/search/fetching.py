@@ -12,10 +12,11 @@ from ottla.client.consumer.single_fetch import aborted_of, records_of, send_fetc
 from ottla.client.errors import about_partition
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
+from ottla.client.requests.gaps import error_at_gap
 from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.positions import describe_open_transaction
 from ottla.client.requests.results import all_or_raise
-from ottla.errors import KafkaError, OffsetOutOfRange, RequestTimedOut, error_for_code
+from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, RequestTimedOut, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
 from ottla.records.batch import RecordBatch
@@ -150,11 +151,19 @@ async def fetch(
         )
         if not fetched.partitions:
             raise RequestTimedOut("a quota throttles the fetches")
-        return {key: error_for_code(row.error_code) or row for key, row in fetched.partitions.items()}
+        return {key: _row_or_error(row) for key, row in fetched.partitions.items()}
 
     rows = {}
     for partition, row in (await call_leaders(cluster, offsets, request)).items():
         if isinstance(row, KafkaError):
             raise about_partition(partition, row)
+        if row.error_code == CorruptMessage.code:
+            raise error_at_gap(partition, offsets[partition])
         rows[partition] = row
     return rows
+
+
+def _row_or_error(row: PartitionData) -> PartitionData | KafkaError:
+    """Kafka counts corruption as retriable, but it stays until a repair. So it is not handed over for retries."""
+    error = error_for_code(row.error_code)
+    return row if error is None or isinstance(error, CorruptMessage) else error

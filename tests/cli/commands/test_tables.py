@@ -5,6 +5,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from decimal import Decimal
 
 import duckdb
@@ -18,7 +19,7 @@ from ottla.tables import ranges
 from tests.cli.harness import DEAD, Ottla
 from tests.client.registry.scripted import scripted_registry
 from tests.support.polling import wait_until
-from tests.support.process import OTTLA
+from tests.support.process import OTTLA, started
 
 pytestmark = pytest.mark.slow
 
@@ -384,3 +385,19 @@ def test_ctrl_c_stops_a_query_that_waits_for_the_broker(ottla, ottla_broker):
         wait_until(lambda: fault.hits or command.poll() is not None)
         command.send_signal(signal.SIGINT)
         assert (command.wait(30), command.stderr.read()) == (130, b"")
+
+
+@pytest.mark.parametrize("words", [("sql", "from lossy"), ("export", "lossy", "o.csv")])
+def test_a_gap_in_the_log_is_named_with_its_offset_and_remedy(tmp_path, capsys, monkeypatch, words):
+    monkeypatch.chdir(tmp_path)
+    ottla, now_ms = Ottla(capsys, monkeypatch), int(time.time() * 1000)
+    with started(tmp_path / "data", "log.roll.ms=1") as broker, sync.Producer(broker.address) as producer:
+        for number in range(3):
+            producer.send_and_wait("lossy", "{}", partition=0, timestamp_ms=now_ms + number * 1000)
+    (tmp_path / "data" / "lossy-0" / f"{1:020}.log").unlink()
+    with started(tmp_path / "data") as broker:
+        result = ottla(*words, "-b", broker.address)
+        by_time = ottla(*words, "-b", broker.address, "--from", f"@{now_ms + 1}", "-X", "default.api.timeout.ms=1")
+    assert (result.code, result.out, by_time.code) == (1, "", 1)
+    assert re.search("lossy-0: the records at offset 1 are missing .*`ottla storage repair`", result.err)
+    assert re.search("lossy-0: the records at that time are missing .*`ottla storage repair`", by_time.err)
