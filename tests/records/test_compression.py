@@ -1,19 +1,22 @@
 """The codecs both ways, what damage does, and the bound on what comes out. Kafka's own streams are in the verdicts."""
 
 import gzip
+import random
+import struct
 import zlib
 
 import cramjam
 import pytest
+import zstandard
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from xxhash import xxh32_intdigest
 
-from ottla.errors import InvalidRecord, UnsupportedCompressionType
+from ottla.errors import DecompressionLimitExceeded, InvalidRecord, UnsupportedCompressionType
 from ottla.records.compression import Codec, deflate, inflate
 from ottla.records.lz4_frame import inflate_lz4
 from ottla.records.snappy_stream import inflate_snappy
-from ottla.records.zstd_frame import inflated_bound
+from tests.support.memory import allocated_by
 
 PACKING = [Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD]
 LEVELS = [
@@ -110,10 +113,51 @@ def test_snappy_without_framing_is_read() -> None:
     assert inflate_snappy(memoryview(bytes(cramjam.snappy.compress_raw(TEXT))), 1 << 20) == TEXT
 
 
-@pytest.mark.slow
-@given(st.binary(max_size=300), st.integers(1, 60), st.sampled_from([-5, 3, 19]))
-@settings(max_examples=100, deadline=None)
-def test_no_zstd_stream_exceeds_its_counted_bound(piece: bytes, times: int, level: int) -> None:
-    packed = deflate(Codec.ZSTD, piece * times, level) * 2
+def skippable_frame(content: bytes) -> bytes:
+    return struct.pack("<II", 0x184D2A5F, len(content)) + content
 
-    assert inflated_bound(packed, 1 << 40) >= 2 * len(piece) * times
+
+NOISE = random.Random(1).randbytes(20_000)
+ZSTD_FRAMES = [
+    (skippable_frame(b""), b""),
+    (deflate(Codec.ZSTD, b"one"), b"one"),
+    (zstandard.compress(b""), b""),
+    (skippable_frame(NOISE), b""),
+    (zstandard.ZstdCompressor(write_checksum=True).compress(NOISE), NOISE),
+    (deflate(Codec.ZSTD, TEXT), TEXT),
+]
+"""Frames with their contents."""
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_all_zstd_frames_are_read_and_share_one_limit(order: int) -> None:
+    packed, content = map(b"".join, zip(*ZSTD_FRAMES[::order], strict=True))
+
+    assert inflate(Codec.ZSTD, memoryview(packed), len(content)) == content
+    with pytest.raises(DecompressionLimitExceeded):
+        inflate(Codec.ZSTD, memoryview(packed), len(content) - 1)
+
+
+@pytest.mark.parametrize("before", [b"", deflate(Codec.ZSTD, b"whole")], ids=["first", "second"])
+def test_a_truncated_zstd_frame_is_refused(before: bytes) -> None:
+    """Also if all its content is there, and only the last block's header or the checksum is missing."""
+    for frame, _ in ZSTD_FRAMES:
+        for length in {*range(1, 8), *range(len(frame) - 7, len(frame))}:
+            with pytest.raises(InvalidRecord, match="ends within a frame"):
+                inflate(Codec.ZSTD, memoryview(before + frame[:length]))
+
+
+@pytest.mark.parametrize("packed", [b"", deflate(Codec.ZSTD, b"whole") + bytes(8)], ids=["nothing", "garbage"])
+def test_a_zstd_stream_consists_of_frames_only(packed: bytes) -> None:
+    with pytest.raises(InvalidRecord):
+        inflate(Codec.ZSTD, memoryview(packed))
+
+
+def test_a_zstd_bomb_takes_no_more_memory_than_the_limit_allows() -> None:
+    bomb = memoryview(deflate(Codec.ZSTD, bytes(32 << 20), 1))
+
+    def refuse() -> None:
+        with pytest.raises(DecompressionLimitExceeded):
+            inflate(Codec.ZSTD, bomb, 1 << 20)
+
+    assert allocated_by(refuse).peak_bytes < 4 << 20
