@@ -22,6 +22,7 @@ _NUMERAL: Final = re.compile(
 # A set for the key's first character makes the search twice as fast as one branch for each kind of key.
 _CONVERTED_KEY: Final = re.compile(r'"[-0-9tfn](?:(?<=[-0-9])[0-9.e+-]*+|rue|alse|ull)":')
 _SHOWN_LENGTH: Final = 60
+_MAX_WALKED_DEPTH: Final = 1000  # `json` reads 50,000 levels, but a function in Python can recurse only this far
 _MAX_DIGITS: Final = 4300  # Python's own limit for integers
 
 
@@ -112,7 +113,7 @@ def load_value(text: str, *, verbatim: bool = False) -> Any:
     With `verbatim`, the result is for `compact` instead: every number is a `Number`, and an object may be `Repeating`.
     """
     try:
-        return (_VERBATIM if verbatim else _VALUE).decode(text)
+        value = (_VERBATIM if verbatim else _VALUE).decode(text)
     except json.JSONDecodeError as error:
         line = f"line {error.lineno}, " * (error.lineno > 1)
         raise InvalidJson(f"{error.msg.removesuffix(' at')} at {line}column {error.colno}") from None
@@ -120,6 +121,9 @@ def load_value(text: str, *, verbatim: bool = False) -> Any:
         raise InvalidJson("nested too deeply") from None
     except ValueError as error:
         raise InvalidValue(str(error)) from None
+    if len(text) > 2 * _MAX_WALKED_DEPTH and _nests_deeper(text, value, _MAX_WALKED_DEPTH):
+        raise InvalidJson("nested too deeply")
+    return value
 
 
 class InvalidJson(InvalidValue):
@@ -137,7 +141,7 @@ def load(text: str, *, comments: bool = False) -> Any:
         text = _STRING_OR_COMMENT.sub(_blank_comment, text)
     try:
         document = _SCHEMA.decode(text)
-        too_deep = text.count("{") + text.count("[") > MAX_DEPTH and is_deeper(document, MAX_DEPTH)
+        too_deep = _nests_deeper(text, document, MAX_DEPTH)
     except RecursionError:
         too_deep = True
     except ValueError as error:
@@ -150,6 +154,11 @@ def load(text: str, *, comments: bool = False) -> Any:
 def _blank_comment(match: re.Match[str]) -> str:
     """Keep the lines and columns that an error message refers to."""
     return match[0] if match[0].startswith('"') else re.sub(r"[^\n]", " ", match[0])
+
+
+def _nests_deeper(text: str, document: Any, limit: int) -> bool:
+    """Like `is_deeper`, but faster for the usual document, whose text has few brackets."""
+    return text.count("{") + text.count("[") > limit and is_deeper(document, limit)
 
 
 def is_deeper(document: Any, limit: int) -> bool:

@@ -4,15 +4,16 @@ import json
 from difflib import unified_diff
 
 from ottla.client.registry.model import Schema
-from ottla.schemas.model import SchemaType
+from ottla.schemas.json_text import load
+from ottla.schemas.model import InvalidSchema, SchemaType
 
 
 def readable_text(schema: Schema) -> str:
     """Return a schema's text with one item per line. A registry stores JSON as a single line."""
     if schema.type is not SchemaType.PROTOBUF:
         try:
-            return json.dumps(json.loads(schema.text), indent=2, ensure_ascii=False)
-        except ValueError, RecursionError:
+            return json.dumps(load(schema.text), indent=2, ensure_ascii=False)
+        except InvalidSchema:  # also one that is nested so deeply that its indentation would take gigabytes
             pass
     return schema.text.replace("\r\n", "\n").strip("\n")
 

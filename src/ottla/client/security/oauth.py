@@ -90,7 +90,7 @@ class _ClientCredentials:
             document = json.loads(body)
             token, lifetime = document["access_token"].strip(), float(document.get("expires_in") or 0)
             return token, now + lifetime if lifetime else expiry_of(token)
-        except ValueError, KeyError, TypeError, AttributeError:
+        except ValueError, KeyError, TypeError, AttributeError, RecursionError:
             raise ValueError("the token endpoint's response has no access_token") from None
 
     def _reason(self, response: HTTPError) -> str:
@@ -98,7 +98,7 @@ class _ClientCredentials:
         try:
             document = json.loads(response.read(MAX_RESPONSE_BYTES))
             reason = ": ".join(filter(None, (document["error"], document.get("error_description"))))
-        except OSError, HTTPException, ValueError, KeyError, TypeError:
+        except OSError, HTTPException, ValueError, KeyError, TypeError, RecursionError:
             return "check the client id and secret"
         return repr(re.sub(rf"(?<!\w){re.escape(self._secret)}(?!\w)", "(hidden)", reason)[:MAX_REASON_LENGTH])
 
