@@ -17,7 +17,7 @@ UV = f"{PYTHON} -m uv --quiet"
 CODECS = ("gzip", "snappy", "lz4", "zstd")
 VALUE = " ".join(f"record {number}" for number in range(10_000))
 """Longer than one block of snappy or LZ4."""
-NEIGHBOURS = ("fastapi==0.115.0", "aiofile==3.9.0", "pytest==8.3.0")
+NEIGHBOURS = ("fastapi==0.115.0", "aiofile==3.12.3", "pytest==8.3.0")
 """Packages with upper bounds on our dependencies, and the oldest pytest that runs our own tests."""
 LIBRARY_TESTS = ("tests/broker/runtime/test_async_fsync.py",)
 """Without these, an incompatible caio would go unnoticed, because the broker falls back to threads."""
@@ -107,9 +107,9 @@ def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):
 
 def test_the_fixture_works_with_the_oldest_pytest(run, tmp_path):
     run(f"{UV} venv --python {PYTHON} venv")
-    run(f"{UV} pip install --python venv ./source pytest==6.2.5")
+    run(f"{UV} pip install --python venv ./source pytest==7.3.2")
     (tmp_path / "test_it.py").write_text(FIXTURE_TEST)
-    assert "1 passed" in run("pytest -q -pno:anyio test_it.py")  # anyio's own plugin needs pytest 7
+    assert "1 passed" in run("pytest -q test_it.py")
 
 
 def test_without_a_compiler_only_the_automatic_mode_installs_the_pure_build(run, tmp_path):

@@ -136,10 +136,3 @@ def test_the_warning_about_a_doubtful_ini_value_can_be_ignored(run_pytest):
     output = run_pytest("def test_it(ottla_broker): ...", ini=ini)
     assert "1 passed" in output, output
     assert "broker.rack includes what" not in output, output
-
-
-def test_the_plugin_needs_nothing_that_came_with_pytest_7(run_pytest):
-    """tests/install runs the real pytest 6."""
-    program = "import pytest; del pytest.StashKey, pytest.version_tuple; pytest.console_main()"
-    output = run_pytest("def test_it(ottla_broker): ...", launcher=("-c", f"import sys; del sys.argv[1]; {program}"))
-    assert "1 passed" in output, output

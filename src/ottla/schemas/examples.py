@@ -146,5 +146,4 @@ class _Example:
             value = field.enum_type.values[0].name
         else:
             value = {field.TYPE_STRING: "text", field.TYPE_BYTES: "dGV4dA==", field.TYPE_BOOL: False}.get(field.type, 0)
-        is_repeated = field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED
-        return [value] if is_repeated and value is not None else value
+        return [value] if field.is_repeated and value is not None else value

@@ -9,7 +9,7 @@ Schema requires it. If a name was absent from some objects and null in others, a
 that is always null may be missing from the export altogether.
 
 There are no marks in a table with `schema=`, or in exports of 0.9.0 and earlier. A script loses the marks if it
-rebuilds a column without its Arrow type. Objects inside a map keep their marks only with pyarrow 24 or later.
+rebuilds a column without its Arrow type.
 """
 
 import re

@@ -1,6 +1,6 @@
 """The pytest plugin. Every pytest run loads it, so it imports the broker only for a suite that asks for one.
 
-For the same reason it uses nothing that pytest 6 lacks, such as the stash.
+For the same reason it uses nothing that pytest 7.3 lacks, which is the oldest that runs on Python 3.15.
 """
 
 import atexit

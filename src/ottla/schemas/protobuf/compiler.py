@@ -57,7 +57,7 @@ def _standard_text(text: str, references: Mapping[str, Outline]) -> Outline:
         if not scanned.map_entries:
             return scanned
         descriptor = _with_map_entries(_compile_text(scanned, references), scanned.map_entries)
-    imports = [*descriptor.dependency, *getattr(descriptor, "option_dependency", ())]
+    imports = [*descriptor.dependency, *descriptor.option_dependency]
     return outline(print_file(Files(PROTOC.compile(descriptor, _imported_texts(imports, references)))))
 
 

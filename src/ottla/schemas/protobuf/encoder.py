@@ -19,7 +19,7 @@ from ottla.schemas.json_text import shown
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
 from ottla.schemas.named import ModelRecord
-from ottla.schemas.protobuf.scalars import is_repeated, scalar_converter, unexpected
+from ottla.schemas.protobuf.scalars import scalar_converter, unexpected
 from ottla.schemas.protobuf.values import (
     CONVERSION_ERRORS,
     DURATION,
@@ -173,7 +173,7 @@ class ProtobufEncoder:
             key, value = entry.fields
             convert = self._builder(value.message_type) if value.message_type else self._single(value)
             return _map(self._single(key), convert)
-        return _list(self._single(field), self._usual_type(field)) if is_repeated(field) else self._single(field)
+        return _list(self._single(field), self._usual_type(field)) if field.is_repeated else self._single(field)
 
     def _single(self, field: FieldDescriptor) -> _Converter:
         if field.message_type is None:
@@ -194,13 +194,13 @@ def _extensions(descriptor: Descriptor) -> dict[str, FieldDescriptor]:
 
 
 def _stands_alone(field: FieldDescriptor) -> bool:
-    return not is_repeated(field) and (field.containing_oneof is None or len(field.containing_oneof.fields) == 1)
+    return not field.is_repeated and (field.containing_oneof is None or len(field.containing_oneof.fields) == 1)
 
 
 def _holds_null(field: FieldDescriptor) -> bool:
     kind = field.message_type or field.enum_type
     names = ("google.protobuf.Value", "google.protobuf.NullValue")
-    return kind is not None and kind.full_name in names and not is_repeated(field)
+    return kind is not None and kind.full_name in names and not field.is_repeated
 
 
 def _list(convert_item: _Converter, usual_type: type | None) -> _Converter:
@@ -249,7 +249,7 @@ def _with_extensions(descriptor: Descriptor, plain: _Converter) -> _Converter:
         message: Any = kind(**arguments)
         for field, value in extended:
             by_field = object.__getattribute__(message, "Extensions")  # a field of that name would hide them
-            if is_repeated(field):
+            if field.is_repeated:
                 by_field[field].extend(value)
             elif field.message_type is None:
                 by_field[field] = value

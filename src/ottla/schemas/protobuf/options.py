@@ -10,7 +10,6 @@ from google.protobuf.message import DecodeError, Message
 from ottla.schemas.floats import shortest_float
 from ottla.schemas.model import InvalidSchema
 from ottla.schemas.protobuf.files import Files
-from ottla.schemas.protobuf.scalars import is_repeated
 
 _ESCAPES: Final = {code: f"\\{code:03o}" for code in (*range(32), 127)} | str.maketrans(
     {"\n": "\\n", "\r": "\\r", "\t": "\\t", '"': '\\"', "\\": "\\\\"}
@@ -52,7 +51,7 @@ def _assignments(files: Files, options: Message, scope: str) -> Iterator[tuple[s
         if field.message_type is not None and field.message_type.full_name == "google.protobuf.FeatureSet":
             yield from ((f"{name}.{feature}", value) for feature, value in _assignments(files, content, scope))
             continue
-        values: Sequence[Any] = content if is_repeated(field) else [content]
+        values: Sequence[Any] = content if field.is_repeated else [content]
         yield from ((name, _literal(files, field, value)) for value in values)
 
 

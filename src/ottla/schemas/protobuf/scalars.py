@@ -26,11 +26,6 @@ _INTEGER_RANGES: Final = {
 }
 
 
-def is_repeated(field: Any) -> bool:
-    """Return whether a `FieldDescriptor` is a list or a map. protobuf 7 replaced `label`."""
-    return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED)
-
-
 def read_scalar(field: FieldDescriptor, value: Any, as_json: bool) -> Any:
     """Convert what a message holds."""
     if field.enum_type is not None:

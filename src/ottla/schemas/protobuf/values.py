@@ -23,7 +23,7 @@ from google.protobuf.message import DecodeError, Message
 
 from ottla.schemas.model import InvalidValue
 from ottla.schemas.named import branch_record
-from ottla.schemas.protobuf.scalars import is_repeated, read_scalar
+from ottla.schemas.protobuf.scalars import read_scalar
 
 MAX_FIELDS: Final = 2_000_000
 """The fields of one decoded record. Two bytes make a message with all its defaults, so its size is no bound."""
@@ -91,7 +91,7 @@ class _Reader:
                 _json_key(key) if self._as_json else key: self._value(entry.fields[1], content[key])
                 for key in sorted(content)
             }
-        if is_repeated(field):
+        if field.is_repeated:
             return [self._value(field, item) for item in content]
         return self._value(field, content)
 

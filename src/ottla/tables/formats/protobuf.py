@@ -11,7 +11,6 @@ from google.protobuf.message_factory import GetMessageClass
 
 from ottla.schemas.json_text import compact
 from ottla.schemas.model import InvalidSchema
-from ottla.schemas.protobuf.scalars import is_repeated
 from ottla.schemas.protobuf.values import DURATION, TIMESTAMP, WELL_KNOWN, WRAPPERS, map_entry, read_message
 from ottla.tables.columns import JSON, array_of
 from ottla.tables.errors import Unfit
@@ -92,7 +91,7 @@ class ProtobufReader(TypedReader):
             (key, _), (kind, convert) = (self._value(part, outer) for part in entry.fields)
             return pa.map_(key, kind), lambda items: [(name, convert(items[name])) for name in sorted(items)]
         kind, convert = self._value(field, outer)
-        return (pa.list_(kind), lambda items: list(map(convert, items))) if is_repeated(field) else (kind, convert)
+        return (pa.list_(kind), lambda items: list(map(convert, items))) if field.is_repeated else (kind, convert)
 
     def _value(self, field: Any, outer: tuple[str, ...]) -> Column:
         if field.message_type is not None:
