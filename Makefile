@@ -30,8 +30,12 @@ IN_CI := not (soak or suites)
 UNIT := $(IN_CI) and not external
 WITH_CLIENTS := (jvm or go or node or programs)
 # These use the dependencies, and need neither uvloop nor a tool that would limit their versions.
-DEPENDENCY_TESTS := records security metrics/test_metrics.py metrics/test_limits.py broker/runtime/test_async_fsync.py \
-	cli/commands/test_commands.py $(patsubst %,console/test_%.py,access browsing export formats records sessions static_files)
+# Each library on which durability or a login depends fails for real in one of them; see docs/design/build.md.
+DEPENDENCY_TESTS := records security schemas tables system/test_linux.py test_regexes.py test_lazy_imports.py \
+	broker/runtime/test_async_fsync.py server/test_failing_device.py metrics/test_metrics.py metrics/test_limits.py \
+	cli/commands/test_commands.py client/registry/test_transport.py registry/test_access.py \
+	$(patsubst %,cluster/test_%.py,folder services transfers) \
+	$(patsubst %,console/test_%.py,access browsing export formats records sessions static_files)
 THREAD_TESTS := client/test_sync.py client/test_sync_concurrency.py client/test_lazy_producer.py client/producer/test_enqueue.py \
 	client/worker/test_process_threads.py
 SEAWEEDFS := .cache/seaweedfs/bin/weed
@@ -127,16 +131,17 @@ test-install: $(INSTALLED) ## install as users do (sdist, wheel) and use each re
 	@$(PYTEST) --timeout 900 -m '' tests/install \
 		$(addprefix --ignore=tests/install/,test_arm64.py test_image.py test_image_on_docker.py test_host.py test_kubernetes.py)
 
-test-lowest: ## run the tests that use our dependencies on their oldest allowed releases, without uvloop
+test-lowest: ## run the tests that use our dependencies on their oldest allowed releases, without uvloop; needs PostgreSQL and micromamba
 test-newest: ## the same on their newest releases
 test-free-threaded: ## run the client's thread tests on Python without the GIL; needs micromamba
 test-lowest test-newest: TESTS = $(DEPENDENCY_TESTS)
+test-lowest test-newest: $(SEAWEEDFS)
 test-free-threaded: TESTS = $(THREAD_TESTS)
 test-free-threaded: export PYTEST_ADDOPTS = -k "not gevent"
 test-lowest test-newest test-free-threaded: test-%: $(DEPENDENCIES)
 	@tools/environment $* .venv-$*
 	@PYTHONPATH=$(CURDIR)/src .venv-$*/bin/python -m pytest -q -n $(WORKERS) --dist worksteal -pno:anyio \
-		--ignore=tests/security/test_documentation.py $(addprefix tests/,$(TESTS))
+		-m '$(IN_CI) and not $(WITH_CLIENTS)' --ignore=tests/security/test_documentation.py $(addprefix tests/,$(TESTS))
 
 # Pydantic pins pydantic-core, so it has an environment of its own, and the other one keeps the oldest pydantic-core.
 test-lowest test-newest: test-%: test-%-pydantic
@@ -145,7 +150,7 @@ test-%-pydantic: $(DEPENDENCIES)
 	@PYTHONPATH=$(CURDIR)/src .venv-$*-pydantic/bin/python -m pytest -q -n $(WORKERS) --dist worksteal -pno:anyio \
 		-p ottla.testing.plugin tests/client/registry/test_*model*.py
 
-test-arm64: $(DEPENDENCIES) ## use a broker on ARM64 in QEMU, and kill it; needs apt-get
+test-arm64: $(DEPENDENCIES) ## use a broker on ARM64 in QEMU, and kill it; needs apt-get and micromamba
 	@tools/environment arm64 .venv-arm64
 	@$(BIN)/python -m pytest -q --timeout 1800 -m soak tests/install/test_arm64.py
 

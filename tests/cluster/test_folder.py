@@ -1,10 +1,11 @@
 """A share can be unmounted just after the store has checked it. A write then goes to the local disk below it."""
 
 import asyncio
+import resource
 
 import pytest
 
-from ottla.cluster.errors import StoreError
+from ottla.cluster.errors import StoreError, StoreRefused
 from ottla.cluster.services import MARKER_KEY
 from ottla.cluster.store.folder import Folder
 from ottla.cluster.store.object_store import ObjectStore
@@ -78,6 +79,23 @@ def test_a_write_that_has_missed_the_share_fails(share, monkeypatch, write, is_b
     asyncio.run(scenario())
     share.set_mounted(True)
     assert [path.name for path in share.mount_point.glob("a/*")] == ["old"]
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+def test_a_write_that_the_file_system_refuses_fails_and_leaves_no_object(share, write):
+    """A limit on the size of files stands in for a full disk, so that the error is obstore's own."""
+
+    async def scenario():
+        store, limits = await open_store(share), resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (3, limits[1]))
+        try:
+            with pytest.raises(StoreRefused):
+                await write(store)
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+
+    asyncio.run(scenario())
+    assert not (share.mount_point / "a/new").exists()
 
 
 def test_a_deletion_that_has_missed_the_share_fails(share, monkeypatch):

@@ -135,7 +135,13 @@ def test_a_newer_schema_is_refused(postgres, database_url, store_url):
 
 @pytest.mark.parametrize(
     ("statement", "timeout", "expected"),
-    [("select pg_sleep(60)", 0.05, "no response"), ("do $$ begin raise warning 'unsure'; end $$", 10, "unsure")],
+    [
+        ("select pg_sleep(60)", 0.05, "no response"),
+        ("do $$ begin raise warning 'unsure'; end $$", 10, "unsure"),
+        ("begin; create table t (n int unique initially deferred); insert into t values (1), (1); commit", 10, "dupl"),
+        ("begin; select pg_terminate_backend(pg_backend_pid()); commit", 10, "closed|terminat"),
+    ],
+    ids=["timeout", "warning", "failed commit", "lost connection"],
 )
 def test_a_session_fails_on_timeouts_and_warnings_and_reconnects(database_url, statement, timeout, expected):
     async def scenario():
