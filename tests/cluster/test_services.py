@@ -138,7 +138,11 @@ def test_a_newer_schema_is_refused(postgres, database_url, store_url):
     [
         ("select pg_sleep(60)", 0.05, "no response"),
         ("do $$ begin raise warning 'unsure'; end $$", 10, "unsure"),
-        ("begin; create table t (n int unique initially deferred); insert into t values (1), (1); commit", 10, "dupl"),
+        (
+            "begin; create temp table t (n int unique initially deferred); insert into t values (1), (1); commit",
+            10,
+            "duplicate key",
+        ),
         ("begin; select pg_terminate_backend(pg_backend_pid()); commit", 10, "closed|terminat"),
     ],
     ids=["timeout", "warning", "failed commit", "lost connection"],
