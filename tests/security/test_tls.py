@@ -154,6 +154,13 @@ async def test_cipher_suites_are_enforced(broker):
             await principal(broker, TLS_CLIENT | {"ssl.cipher.suites": suite})
 
 
+@on_broker(TLS | {"ssl.cipher.suites": "TLS_AES_128_GCM_SHA256"})
+async def test_a_single_suite_of_tls_13_can_be_required(broker):
+    assert await principal(broker, TLS_CLIENT) == "ANONYMOUS"
+    with pytest.raises(ConnectionLost, match="TLS failed"):
+        await principal(broker, TLS_CLIENT | {"ssl.cipher.suites": "TLS_AES_256_GCM_SHA384"})
+
+
 @on_broker(TLS | {"ssl.client.auth": "requested", "ssl.principal.mapping.rules": "RULE:^CN=(a.*)$/$1/U"})
 async def test_a_certificate_that_no_rule_maps_is_refused(broker):
     assert await principal(broker, TLS_CLIENT | key_store(ALICE)) == "ALICE"

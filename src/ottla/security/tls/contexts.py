@@ -11,7 +11,6 @@ from ottla.config.values import ConfigError
 from ottla.security.tls.stores import install_trust_store, load_key_store
 
 VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
-PREFERRED_TLS13_SUITE: Final = "TLS_AES_256_GCM_SHA384"
 _SYSTEM_AUTHORITIES: Final = "/etc/ssl/certs"
 """Where `update-ca-certificates` puts the CAs of a Linux system."""
 
@@ -81,19 +80,10 @@ def _restrict_suites(context: ssl.SSLContext, suites: Sequence[str]) -> set[ssl.
             raise ConfigError(f"ssl.cipher.suites: none of {','.join(tls12)} is available") from None
         versions.add(ssl.TLSVersion.TLSv1_2)
     if tls13:
-        if PREFERRED_TLS13_SUITE not in tls13:
-            raise ConfigError(f"ssl.cipher.suites: TLS 1.3 suites must include {PREFERRED_TLS13_SUITE}")
-
-        class CheckedConnection(ssl.SSLObject):
-            """Python cannot limit the TLS 1.3 suites on offer, so check the negotiated one."""
-
-            def do_handshake(self) -> None:
-                super().do_handshake()
-                cipher = self.cipher()
-                if cipher and self.version() == "TLSv1.3" and cipher[0] not in tls13:
-                    raise ssl.SSLError(ssl.SSL_ERROR_SSL, f"{cipher[0]} is not in ssl.cipher.suites")
-
-        context.sslobject_class = CheckedConnection
+        try:
+            context.set_ciphersuites(":".join(tls13))
+        except ssl.SSLError, ValueError:
+            raise ConfigError(f"ssl.cipher.suites: none of {','.join(tls13)} is available") from None
         versions.add(ssl.TLSVersion.TLSv1_3)
     return versions
 
