@@ -108,7 +108,7 @@ class AppendOrigin(IntEnum):
 
 def format_uuid(uuid: bytes) -> str:
     """Return Kafka's text form of 16 bytes: 22 characters of URL-safe base64 without padding."""
-    return base64.urlsafe_b64encode(uuid).rstrip(b"=").decode("ascii")
+    return base64.urlsafe_b64encode(uuid, padded=False).decode("ascii")
 
 
 UUID_TEXT_LENGTH: Final = 22
@@ -130,4 +130,4 @@ def parse_uuid(text: str) -> bytes:
     digits = text.removesuffix("==")
     if len(digits) != UUID_TEXT_LENGTH or not UUID_ALPHABET.issuperset(digits):
         raise ValueError(f"{text!r} is not a uuid: expected 22 characters of URL-safe base64")
-    return base64.urlsafe_b64decode(digits + "==")
+    return base64.urlsafe_b64decode(digits)

@@ -20,7 +20,7 @@ _log = client_logger(__name__)
 def expiry_of(token: str) -> float:
     """Return the `exp` claim of a JWT without verifying it, or 0 for any other token."""
     try:
-        return float(json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))["exp"])
+        return float(json.loads(urlsafe_b64decode(token.split(".")[1]))["exp"])
     except LookupError, ValueError, TypeError, OverflowError, RecursionError:
         return 0.0
 

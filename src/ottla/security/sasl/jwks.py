@@ -163,7 +163,7 @@ def _can_verify(key: Jwk) -> bool:
     try:
         if key["kty"] not in ("RSA", "EC", "OKP") or key.get("use", "sig") != "sig":
             return False
-        if key["kty"] == "RSA" and int.from_bytes(urlsafe_b64decode(key["n"] + "==")).bit_length() < MIN_RSA_BITS:
+        if key["kty"] == "RSA" and int.from_bytes(urlsafe_b64decode(key["n"])).bit_length() < MIN_RSA_BITS:
             _log.warning("%s: ignoring the RSA key %r, which has under %d bits", JWKS_URL, key.get("kid"), MIN_RSA_BITS)
             return False
         return "verify" in key.get("key_ops", ["verify"])
