@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import batched
 from typing import Final
 
-from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import all_or_raise
 from ottla.errors import KafkaError
 from ottla.inputs.wording import some
@@ -128,7 +128,7 @@ async def _find_stops_in_time(source: Side, target: Side, pairs: Sequence[Pair])
     stops: dict[TopicPartition, Stop] = {}
     with suppress(TimeoutError):
         async with asyncio.timeout(ATTENDED_SECONDS):
-            for chunk in chunks(pairs, PARTITIONS_PER_CHECK):
+            for chunk in batched(pairs, PARTITIONS_PER_CHECK):
                 verdicts = await _judge(source, target, chunk, 1)
                 stops |= {key: one for key, one in verdicts.items() if isinstance(one, Stop)}
     return stops
@@ -154,7 +154,7 @@ async def _judge(
     verdicts: dict[TopicPartition, Verdict] = {}
 
     async def check(pairs: Sequence[Pair]) -> None:
-        for chunk in chunks(pairs, PARTITIONS_PER_CHECK):
+        for chunk in batched(pairs, PARTITIONS_PER_CHECK):
             verdicts.update(
                 await find_resume_points(source, target, chunk, is_observer=True, reads_batches=reads_batches)
             )
@@ -205,7 +205,7 @@ async def _judge_conflict(source: Side, target: Side, conflict: Conflict) -> str
     own_starts = await _offsets(target, filled, EARLIEST_TIMESTAMP)
     if any(own_starts[key] >= ends[key] for key in filled):
         return problem
-    for chunk in chunks(filled, PARTITIONS_PER_CHECK):
+    for chunk in batched(filled, PARTITIONS_PER_CHECK):
         originals = await source.batches_at({key: (original.topic_id, ends[key] - 1) for key in chunk})
         copies = await target.batches_at({key: (topic.topic_id, ends[key] - 1) for key in chunk})
         if not all(is_same_batch(copies[key], originals[key]) for key in chunk):

@@ -7,9 +7,9 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from itertools import batched
 from typing import Final, NamedTuple
 
-from ottla.client.requests.chunks import chunks
 from ottla.config.mirror_mark import COPYING, MirrorMark
 from ottla.errors import (
     ClusterAuthorizationFailed,
@@ -374,7 +374,7 @@ class Copier:
     async def _assign_waiting(self) -> None:
         leader_of = self._source.cluster.leader_of
         waiting = sorted(self._waiting(), key=lambda copy: leader_of(copy.pair.key) or 0)
-        for chunk in chunks(waiting, PARTITIONS_PER_CHECK):
+        for chunk in batched(waiting, PARTITIONS_PER_CHECK):
             points = await find_resume_points(self._source, self._target, [copy.current_pair for copy in chunk])
             for copy in chunk:
                 point, leader = points[copy.pair.key], leader_of(copy.pair.key)

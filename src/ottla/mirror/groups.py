@@ -2,12 +2,12 @@
 
 import asyncio
 from collections.abc import Mapping
+from itertools import batched
 from typing import Final, NamedTuple
 
 from ottla.client.admin.groups import DEAD, SHARE, GroupListing
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import OffsetAndMetadata, commit_offsets, fetch_committed
-from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import or_raise
 from ottla.errors import (
     GroupAuthorizationFailed,
@@ -75,7 +75,7 @@ class GroupCopier:
         groups = self._select(listed)
         self.active, self.copied = [], []
         failures: dict[GroupListing, KafkaError] = {}
-        for chunk in chunks(groups, GROUPS_AT_ONCE):
+        for chunk in batched(groups, GROUPS_AT_ONCE):
             found = await asyncio.gather(*(self._read(one, partitions, is_final) for one in chunk))
             wanted = {}
             for group, offsets in zip(chunk, found, strict=True):
@@ -114,7 +114,7 @@ class GroupCopier:
                 elif original.offset != UNKNOWN and copied[key] != min(original.offset, ends.get(key, 0)):
                     gaps.outdated.add((key, group.group_id))
 
-        for chunk in chunks(self._select(listed), GROUPS_AT_ONCE):
+        for chunk in batched(self._select(listed), GROUPS_AT_ONCE):
             await asyncio.gather(*map(check, chunk))
         return gaps
 

@@ -4,10 +4,10 @@ import asyncio
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
-from ottla.client.requests.chunks import chunks
 from ottla.config.log_config import LogConfig
 from ottla.config.replication import OFFSETS_FACTOR, replication_problems
 from ottla.config.values import INT64_MAX
@@ -55,7 +55,7 @@ async def unreadable_records(
         for name in settings
         for one in survey.originals[name].topic.partitions
     }
-    for chunk in chunks(list(topic_ids), PARTITIONS_PER_CHECK):
+    for chunk in batched(list(topic_ids), PARTITIONS_PER_CHECK):
         starts, ends = await source.offsets(chunk, EARLIEST_TIMESTAMP), await source.offsets(chunk, LATEST_TIMESTAMP)
         samples = {}
         for key in chunk:

@@ -9,9 +9,9 @@ a loss only if it changes the last committed value of a key.
 
 import asyncio
 from collections.abc import AsyncIterator, Set
+from itertools import batched
 from typing import Final
 
-from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import or_raise
 from ottla.errors import CorruptMessage, KafkaError
 from ottla.mirror.forward_reader import ForwardReader, is_abort
@@ -61,7 +61,7 @@ async def find_losses(
                 "topic there and copy it again (see docs/mirror/standby.md)"
             )
 
-    for chunk in chunks(pairs, PARTITIONS_AT_ONCE):
+    for chunk in batched(pairs, PARTITIONS_AT_ONCE):
         await asyncio.gather(*map(check, chunk))
     return problems
 

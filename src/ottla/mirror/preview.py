@@ -1,9 +1,9 @@
 """The dry run of `ottla mirror run`: what would be copied, and what cannot be. It changes neither cluster."""
 
 from contextlib import suppress
+from itertools import batched
 from typing import NamedTuple
 
-from ottla.client.requests.chunks import chunks
 from ottla.config.replication import SHARE_STATE_FACTOR
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
 from ottla.inputs.wording import some
@@ -95,7 +95,7 @@ async def _check_topics(
     copied = {key: one.end for key, one in found.verdicts.items() if isinstance(one, CopyPosition)}
     stops |= await find_losses(source, target, survey, selection, copied.keys())
     timestamps: dict[str, str] = {}
-    for chunk in chunks(list(survey.originals), TOPICS_PER_REQUEST):
+    for chunk in batched(list(survey.originals), TOPICS_PER_REQUEST):
         described = (await source.topic_settings(chunk)).items()
         settings = {name: one for name, one in described if not isinstance(one, KafkaError)}
         for name, one in settings.items():

@@ -4,7 +4,8 @@ A partition identifies a producer by its id alone. With an id from the copy, a n
 as duplicates, and its markers would decide the source's transactions.
 """
 
-from ottla.client.requests.chunks import chunks
+from itertools import batched
+
 from ottla.client.requests.results import all_or_raise
 from ottla.inputs.wording import some
 from ottla.mirror.model import Messages, MirrorError
@@ -67,7 +68,7 @@ async def _users_of_ids(target: Side) -> list[str]:
         for name in topics.keys() - mirrors.keys()
         for one in topics[name].partitions
     ]
-    for chunk in chunks(partitions, PARTITIONS_PER_REQUEST):
+    for chunk in batched(partitions, PARTITIONS_PER_REQUEST):
         for key, producers in all_or_raise(await target.admin.replicas.producers(chunk)).items():
             if any(one.producer_id < FIRST_RESERVED_PRODUCER_ID for one in producers):
                 users.add(f"topic {key.topic}")

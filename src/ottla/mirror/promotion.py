@@ -54,9 +54,9 @@ trailing abort markers, because those may be the first run's.
 
 import asyncio
 from collections.abc import Callable, Mapping
+from itertools import batched
 from typing import Final, NamedTuple
 
-from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import all_or_raise
 from ottla.config.mirror_mark import COPYING, PROMOTING, MirrorMark
 from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
@@ -345,7 +345,7 @@ class Promotion:
     async def _abort_transactions(self, mirrors: Mapping[str, Mirror]) -> list[ForcedAbort]:
         partitions = _partitions_of(mirrors)
         admin, aborted = self._target.admin, []
-        for chunk in chunks(list(partitions), PARTITIONS_PER_REQUEST):
+        for chunk in batched(list(partitions), PARTITIONS_PER_REQUEST):
             for key, producers in all_or_raise(await admin.replicas.producers(chunk)).items():
                 for one in (producer for producer in producers if producer.txn_start_offset >= 0):
                     try:

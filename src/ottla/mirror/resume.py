@@ -5,9 +5,9 @@ because the copy has the target's leader epochs, which say nothing about the sou
 """
 
 from collections.abc import Mapping, Sequence
+from itertools import batched
 from typing import Final, NamedTuple
 
-from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import or_raise
 from ottla.config.mirror_mark import PROMOTING
 from ottla.errors import KafkaError, OffsetNotAvailable
@@ -108,7 +108,7 @@ async def find_obstacles(
 ) -> dict[TopicPartition, Stop]:
     """Read the source's next batch for each resume point, and return the partitions that would stop at it."""
     stops = {}
-    for chunk in chunks(list(points), PARTITIONS_PER_CHECK):
+    for chunk in batched(list(points), PARTITIONS_PER_CHECK):
         batches = await source.batches_at({pair.key: (pair.source_id, points[pair].next_offset) for pair in chunk})
         for pair in chunk:
             key, point, batch = pair.key, points[pair], batches[pair.key]

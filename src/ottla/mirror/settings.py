@@ -1,11 +1,11 @@
 """Copies effective topic settings, including those that a topic inherits from the source's brokers."""
 
 from collections.abc import Mapping, Sequence
+from itertools import batched
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.topic_settings import required_in
-from ottla.client.requests.chunks import chunks
 from ottla.config import erasure_mark
 from ottla.config.topic_settings import EAGER_COMPACTION, KAFKA_TOPIC_SETTINGS, MIRROR, REQUIRED_GROUPS
 from ottla.errors import KafkaError
@@ -67,7 +67,7 @@ def _changes(original: Mapping[str, ConfigEntry], copy: Mapping[str, ConfigEntry
 async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> dict[str, list[str] | KafkaError]:
     """Give mirrors the settings of their originals. Returns what was left out of each, or its error."""
     results: dict[str, list[str] | KafkaError] = {}
-    for chunk in chunks(topics, TOPICS_PER_REQUEST):
+    for chunk in batched(topics, TOPICS_PER_REQUEST):
         found, changes = await _compare(source, target, chunk)
         errors = await target.admin.alter_configs(changes, return_errors=True)
         results |= found | {one.name: error for one, error in errors.items() if error}
@@ -77,7 +77,7 @@ async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> di
 async def describe_outdated_settings(source: Side, target: Side, topics: Sequence[str]) -> list[str]:
     """Describe the mirrors whose settings `copy_settings` would change."""
     problems, outdated = [], []
-    for chunk in chunks(topics, TOPICS_PER_REQUEST):
+    for chunk in batched(topics, TOPICS_PER_REQUEST):
         found, changes = await _compare(source, target, chunk)
         problems += failures_of(found)
         outdated += [one.name for one, changed in changes.items() if changed.keys() != {EAGER_COMPACTION}]

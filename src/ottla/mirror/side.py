@@ -4,6 +4,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import batched
 from typing import Final, NamedTuple
 
 from ottla.acls import Operation
@@ -15,7 +16,6 @@ from ottla.client.errors import raise_error
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import TopicInfo
-from ottla.client.requests.chunks import chunks
 from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.list_offsets import list_offsets
 from ottla.client.requests.results import or_raise
@@ -107,7 +107,7 @@ class Side:
     ) -> dict[str, dict[str, ConfigEntry] | KafkaError]:
         """Return the effective settings of each topic, or its error."""
         found = {}
-        for chunk in chunks(topics, TOPICS_PER_REQUEST):
+        for chunk in batched(topics, TOPICS_PER_REQUEST):
             results = await self.admin.describe_configs([ConfigResource.topic(name) for name in chunk], names)
             found.update({resource.name: result for resource, result in results.items()})
         return found
@@ -167,14 +167,14 @@ class Side:
         return set((await self._request(MirrorRequest(reads_access=True))).copied_access)
 
     async def note_copied_access(self, *, added: Sequence[int] = (), removed: Sequence[int] = ()) -> None:
-        for chunk in chunks(added, ACCESS_PER_REQUEST):
+        for chunk in batched(added, ACCESS_PER_REQUEST):
             await self._request(MirrorRequest(added_access=list(chunk)))
-        for chunk in chunks(removed, ACCESS_PER_REQUEST):
+        for chunk in batched(removed, ACCESS_PER_REQUEST):
             await self._request(MirrorRequest(removed_access=list(chunk)))
 
     async def change_mirrors(self, changes: Sequence[ChangedTopic]) -> None:
         """Change marks and partition counts. Raises `InvalidUpdateVersion` if another command changed a mark first."""
-        for chunk in chunks(changes, TOPICS_PER_REQUEST):
+        for chunk in batched(changes, TOPICS_PER_REQUEST):
             await self._request(MirrorRequest(topics=list(chunk)))
 
     async def _request(self, request: MirrorRequest) -> MirrorResponse:
@@ -197,7 +197,7 @@ class Side:
         if channel and (leader := self.cluster.leader_of(keys[0])) is not None:
             connection = await self.cluster.connection_to(leader, channel)
         states: States = {}
-        for chunk in chunks(sorted(keys), PARTITIONS_PER_REQUEST):
+        for chunk in batched(sorted(keys), PARTITIONS_PER_REQUEST):
             topics: list[TopicProduceData] = []
             for key in chunk:
                 copy = copies[key]

@@ -6,12 +6,12 @@ import hashlib
 import re
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final
 
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.network.cluster import Cluster
-from ottla.client.requests.chunks import chunks
 from ottla.clock import Clock
 from ottla.errors import SaslAuthenticationFailed, UnsupportedSaslMechanism, UnsupportedVersion
 from ottla.protocol.apis import ApiKey
@@ -57,7 +57,7 @@ class Caller:
             return set(subjects)
         topics = {subject: topic_of(subject) for subject in subjects}
         distinct, allowed = list(set(topics.values())), set[str | None]()
-        for chunk in chunks(distinct, TOPICS_PER_REQUEST):
+        for chunk in batched(distinct, TOPICS_PER_REQUEST):
             response = await _describe(self._cluster, chunk)
             allowed.update(one.name for one in response.topics if one.topic_authorized_operations >> operation & 1)
         return {subject for subject, topic in topics.items() if topic in allowed}

@@ -8,6 +8,7 @@ import base64
 import os
 import sys
 from collections.abc import AsyncIterator, Sequence
+from itertools import batched
 from typing import Final
 
 import click
@@ -41,7 +42,6 @@ from ottla.cli.common.output import (
     say_stopped,
 )
 from ottla.cli.common.process import drop_output
-from ottla.client.requests.chunks import chunks
 from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornTail, WrongOffset, check_log, read_log
 from ottla.errors import UnknownTopicOrPartition
 from ottla.inputs.doubts import doubt
@@ -277,7 +277,7 @@ async def _export(consumer: Consumer, partition: TopicPartition, start_offset: i
             raise
         if batch is not None:
             values = [record.value or b"" for record in batch.records if record.offset < end]
-            for some in chunks(values, BATCH_COUNT):
+            for some in batched(values, BATCH_COUNT):
                 log.append_many(some)
             count += len(values)
         position = max(position, consumer.known_position(partition) or 0)

@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from http import HTTPStatus
-from itertools import chain
+from itertools import batched, chain
 from typing import Any, Final, NoReturn
 
 import click
@@ -32,7 +32,6 @@ from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.diff import diff_lines, readable_text
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, Verdict
-from ottla.client.requests.chunks import chunks
 from ottla.config.values import INT32_MAX
 from ottla.inputs.doubts import doubt_unless_forced
 from ottla.schemas.compatibility import Level
@@ -191,7 +190,7 @@ def versions(subject: str, deleted: bool, as_json: bool, bootstrap: str) -> None
 
 async def _in_groups[T](requests: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
     results: list[T] = []
-    for chunk in chunks(requests, CONCURRENT_REQUESTS):
+    for chunk in batched(requests, CONCURRENT_REQUESTS):
         group = (request() for request in chunk)
         for result in await asyncio.gather(*group, return_exceptions=True):
             if isinstance(result, BaseException):

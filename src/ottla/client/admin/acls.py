@@ -1,6 +1,7 @@
 """Access control lists (`Admin.acls`)."""
 
 from collections.abc import Iterable
+from itertools import batched
 from typing import Final
 
 from ottla.acls import Acl, AclFilter
@@ -9,7 +10,6 @@ from ottla.client.admin.refusals import checked_changes
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
-from ottla.client.requests.chunks import chunks
 from ottla.errors import KafkaError, error_for_code
 from ottla.inputs.doubts import doubt
 from ottla.protocol.apis import ApiKey
@@ -78,7 +78,7 @@ class Acls:
         for problem in dict.fromkeys(problem for acl in acls for problem in problems(acl)):
             doubt(f"an ACL may never match: {problem}")
         errors: list[KafkaError | None] = []
-        for chunk in chunks(acls, ITEMS_PER_REQUEST):
+        for chunk in batched(acls, ITEMS_PER_REQUEST):
             request = CreateAclsRequest(creations=[_creation(acl) for acl in chunk])
             response = await ask_controller(self._cluster, ApiKey.CREATE_ACLS, request, CreateAclsResponse)
             errors += [error_for_code(row.error_code, row.error_message) for row in response.results]
@@ -99,7 +99,7 @@ class Acls:
         """
         filters = list(dict.fromkeys(filters))
         deleted: list[list[Acl] | KafkaError] = []
-        for chunk in chunks(filters, ITEMS_PER_REQUEST):
+        for chunk in batched(filters, ITEMS_PER_REQUEST):
             request = DeleteAclsRequest(filters=[_encode_filter(DeleteAclsFilter, one) for one in chunk])
             response = await ask_controller(self._cluster, ApiKey.DELETE_ACLS, request, DeleteAclsResponse)
             deleted += map(_deleted, response.filter_results)

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers
@@ -25,7 +26,6 @@ from ottla.client.group.offsets import (
     without_lists,
 )
 from ottla.client.network.cluster import Cluster
-from ottla.client.requests.chunks import chunks
 from ottla.errors import (
     GroupIdNotFound,
     KafkaError,
@@ -453,7 +453,7 @@ async def _for_each[R](group_ids: Iterable[str], call: Callable[[str], Awaitable
     """
     results: dict[str, R | KafkaError] = {}
     names = list(dict.fromkeys(group_ids))
-    for chunk in chunks(names, GROUPS_AT_ONCE):
+    for chunk in batched(names, GROUPS_AT_ONCE):
         found = await asyncio.gather(*map(call, chunk))
         results.update(zip(chunk, found, strict=True))
         if all(isinstance(one, NetworkException) for one in found):

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers
@@ -13,7 +14,6 @@ from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import BATCHED_GROUPS_FROM, TOPIC_IDS_FROM, fetch_committed
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.time_limits import Progress
-from ottla.client.requests.chunks import chunks
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import GroupIdNotFound, KafkaError, UnknownTopicOrPartition, UnsupportedVersion
 from ottla.health.lag import partition_lag, sum_lags
@@ -180,7 +180,7 @@ async def measure_groups(cluster: Cluster, topic: str | None) -> list[GroupLag]:
     listed = {group.group_id: group for response in responses.values() for group in response.groups}
     results: dict[str, _Positions | KafkaError] = {}
     for node_id, response in responses.items():
-        for chunk in chunks(response.groups, GROUPS_PER_REQUEST):
+        for chunk in batched(response.groups, GROUPS_PER_REQUEST):
             results |= await _positions_of(cluster, node_id, chunk)
     errors = {name: result for name, result in results.items() if isinstance(result, KafkaError)}
     positions = {

@@ -3,10 +3,10 @@
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from itertools import batched
 
 from ottla.client.admin.admin import Admin
 from ottla.client.network.metadata import TopicInfo
-from ottla.client.requests.chunks import chunks
 from ottla.client.requests.list_offsets import PARTITIONS_PER_REQUEST
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
@@ -32,7 +32,7 @@ async def leader_sizes(admin: Admin, partitions: Sequence[TopicPartition]) -> di
     sizes: dict[TopicPartition, int] = {}
     for leader, led in by_leader.items():
         with suppress(KafkaError):  # sizes need Describe on the cluster
-            for chunk in chunks(led, PARTITIONS_PER_REQUEST):
+            for chunk in batched(led, PARTITIONS_PER_REQUEST):
                 for directory in (await admin.replicas.log_dirs(leader, chunk)).values():
                     if not isinstance(directory, KafkaError):
                         sizes |= {key: one.size_bytes for key, one in directory.replicas.items() if not one.is_future}

@@ -3,11 +3,11 @@
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from functools import partial
+from itertools import batched
 from typing import Final, NamedTuple
 
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
-from ottla.client.requests.chunks import chunks
 from ottla.client.requests.leaders import call_leaders
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import NO_LEADER_EPOCH, IsolationLevel, TopicPartition
@@ -83,7 +83,7 @@ async def available_offsets(
     """Look up offsets, omitting partitions that fail or are offline. It does not wait for them to get a leader."""
     led = [partition for partition in partitions if cluster.leader_of(partition) is not None]
     found: dict[TopicPartition, int] = {}
-    for chunk in chunks(led, PARTITIONS_PER_REQUEST):
+    for chunk in batched(led, PARTITIONS_PER_REQUEST):
         request = partial(_request_offsets, cluster, dict.fromkeys(chunk, timestamp_ms), isolation_level)
         results = await call_leaders(cluster, chunk, request, waits_for_leaders=False)
         found |= {key: result.offset for key, result in results.items() if not isinstance(result, KafkaError)}
