@@ -91,9 +91,10 @@ class Transport:
 
     async def open(self) -> None:
         """Start to reuse connections on the running loop."""
-        if self._pool is None:
-            clients = {endpoint.url: await self._new_client(endpoint.url) for endpoint in self._endpoints}
-            self._pool = self._pool or (asyncio.get_running_loop(), clients)  # another task may have been faster
+        endpoints = () if self._pool else self._endpoints
+        clients = {endpoint.url: await self._new_client(endpoint.url) for endpoint in endpoints}
+        if clients and self._pool is None:  # another task may have been faster
+            self._pool = asyncio.get_running_loop(), clients
 
     async def close(self) -> None:
         """Close the reused connections."""
