@@ -334,7 +334,7 @@ class Cluster:
         if self._next_lookup:
             task = self._lookups[self._next_lookup[0]]
         else:
-            task = asyncio.get_running_loop().create_task(self._look_up())
+            task = asyncio.get_running_loop().create_task(self._look_up(), eager_start=False)
             task.add_done_callback(self._end_lookup)
         self._next_lookup.append(name)
         self._lookups[name] = task
@@ -360,7 +360,7 @@ class Cluster:
         """Return the running background refresh, starting one if there is none."""
         task = self._refreshing
         if task is None or task.done():
-            task = self._refreshing = asyncio.get_running_loop().create_task(self._refresh())
+            task = self._refreshing = asyncio.get_running_loop().create_task(self._refresh(), eager_start=False)
             task.add_done_callback(mark_seen)
         return task
 

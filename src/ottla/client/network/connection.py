@@ -380,7 +380,8 @@ class Connection(asyncio.BufferedProtocol):
         self._postponed.append((send, receive))
         if self._reauthentication is None:
             assert self._settings.authenticate is not None
-            self._reauthentication = self._loop.create_task(as_coroutine(partial(self._settings.authenticate, self)))
+            login = as_coroutine(partial(self._settings.authenticate, self))
+            self._reauthentication = self._loop.create_task(login, eager_start=False)
             self._reauthentication.add_done_callback(self._end_reauthentication)
 
     def _end_reauthentication(self, login: asyncio.Task[None]) -> None:

@@ -122,7 +122,7 @@ class ConnectionPool:
     def _open_soon(self, key: tuple[int, str]) -> asyncio.Task[Connection]:
         task = self._opening.get(key)
         if task is None:
-            task = asyncio.get_running_loop().create_task(self._open(key))
+            task = asyncio.get_running_loop().create_task(self._open(key), eager_start=False)
             self._opening[key] = task
             task.add_done_callback(lambda done: self._opened(key, done))
         return task

@@ -81,7 +81,7 @@ class Readiness:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
+        task = asyncio.get_running_loop().create_task(work, eager_start=False)
         task.add_done_callback(self._finished)
         return task
 

@@ -320,7 +320,7 @@ class TransactionManager:
             return True
         self._pending.add(partition)
         if self._adding is None or self._adding.done():  # the application may have cancelled it before its first step
-            self._adding = asyncio.get_running_loop().create_task(self._add_partitions())
+            self._adding = asyncio.get_running_loop().create_task(self._add_partitions(), eager_start=False)
             self._adding.add_done_callback(lambda _: self._wake())
         return False
 
