@@ -32,3 +32,14 @@ def sequences(log: Any) -> list[tuple[int, int, int]]:
     """Producer id (from 1), epoch and base sequence of each written batch."""
     found = [RecordBatch(data) for data in log.batches]
     return [(batch.producer_id - PRODUCER_ID, batch.producer_epoch, batch.base_sequence) for batch in found]
+
+
+def throttle(milliseconds: int) -> Any:
+    """Respond as usual, and tell the client to hold its next request back."""
+
+    def respond(broker: Any, request: Any) -> Any:
+        response = broker.usual(request)
+        response.throttle_time_ms = milliseconds
+        return response
+
+    return respond

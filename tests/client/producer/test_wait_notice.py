@@ -15,18 +15,9 @@ from ottla.client import ProducerSettings
 from ottla.errors import NotEnoughReplicas
 from ottla.protocol.apis import ApiKey
 from tests.client.scripted import BOOTSTRAP, TOPIC, ScriptedCluster, refuse, silence
-from tests.client.scripted_producer import a_producer, send_each
+from tests.client.scripted_producer import a_producer, send_each, throttle
 
-ADVICE = "; press Ctrl-C to stop waiting, which may lose records"
-
-
-def throttle(milliseconds):
-    def respond(broker, request):
-        response = broker.usual(request)
-        response.throttle_time_ms = milliseconds
-        return response
-
-    return respond
+ADVICE = "; press Ctrl-C repeatedly to stop waiting, which may lose records"
 
 
 def close_while_handling(error, *responses):

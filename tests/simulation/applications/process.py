@@ -108,7 +108,7 @@ class Application:
         self.call_soon(self._start)
 
     def _start(self):
-        self._task = self.loop.create_task(self._run())
+        self._task = self.loop.create_task(self._run(), eager_start=False)
         self._task.add_done_callback(self._ended)
 
     async def _run(self):

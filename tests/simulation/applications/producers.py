@@ -3,7 +3,8 @@
 import asyncio
 
 from ottla.client import Producer, ProducerSettings
-from ottla.client.errors import CommitOutcomeUnknown
+from ottla.client.errors import CommitOutcomeUnknown, DeliveryExpired
+from ottla.client.producer.closing import STALL_SECONDS
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidProducerIdMapping,
@@ -83,8 +84,70 @@ class Writer(Application):
         """A loss at the exit must show in the exception or in the log."""
         is_logged = any(not warning.startswith("waiting for") for warning in self.warnings)
         is_reported = isinstance(error, KafkaError) or getattr(error, "__notes__", None) or is_logged
-        if error is None or not (is_reported or self.cancellations > 1):
+        if error is None or not is_reported:
             confirm(self.unconfirmed)
+
+
+class Closer(Writer):
+    """Fills its buffer and closes, and is cancelled at random points of that close, often many times."""
+
+    def __init__(self, stage, name):
+        super().__init__(stage, name)
+        self.deliveries = []
+        self.progressed_at = None
+        """When the program was first cancelled, or when a record was delivered after that."""
+
+    async def main(self):
+        async with new_producer(self) as producer:
+            while not self.is_stopping:
+                await asyncio.sleep(self.random.uniform(0, 5))
+                began = self.loop.now
+                try:
+                    await self.fill_buffer(producer)
+                except KafkaError as error:
+                    self.tolerate(error, began)
+                if self.misbehaves(0.6):
+                    self._cancel_at_random()
+                    if self.world.chance(0.5):
+                        await producer.close()
+                    return
+
+    async def fill_buffer(self, producer):
+        for _, _, delivery in await self.send_some(producer):
+            self.deliveries.append(delivery)
+            delivery.add_done_callback(self._note_delivery)
+        if not self.stage.is_wild:
+            await self.burst(producer)
+
+    def _note_delivery(self, delivery):
+        if self.progressed_at is not None and delivery._batch.error is None:
+            self.progressed_at = self.loop.now
+
+    def _cancel_at_random(self):
+        self._awaits_left = self.random.choice((-1, 0, 0, 1, 2))
+        for _ in range(self.random.randrange(6)):
+            delay = self.random.choice((0, self.random.uniform(0, 0.02), self.random.uniform(0, 15)))
+            self.loop.call_later(delay, self.random.choice((self.cancel, self._cancel_all_tasks)))
+
+    def _cancel_all_tasks(self):
+        """As `asyncio.run` does at its end."""
+        self.cancel()
+        for task in self.tasks:
+            task.cancel()
+
+    def cancel(self):
+        super().cancel()
+        if self.progressed_at is None:
+            self.progressed_at = self.loop.now
+
+    def on_exit(self, error):
+        super().on_exit(error)
+        require(all(delivery.is_done for delivery in self.deliveries), "unsettled record", self)
+        stalled_seconds = 0 if self.progressed_at is None else self.loop.now - self.progressed_at
+        require(stalled_seconds < STALL_SECONDS + 2, "slow exit", self, stalled_seconds)
+        errors = [delivery._batch.error for delivery in self.deliveries]
+        if any(isinstance(one, DeliveryExpired) and "was closed" in str(one) for one in errors):
+            require(stalled_seconds > STALL_SECONDS - 0.1, "discarded buffer", self, stalled_seconds)
 
 
 class TransactionalWriter(Writer):

@@ -13,7 +13,7 @@ from tests.simulation.applications.members import Group, Loner, Member
 from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
 from tests.simulation.applications.processors import DEAD, Processor, Workshop, check_dead_letters, watching_decisions
-from tests.simulation.applications.producers import TransactionalWriter, Writer
+from tests.simulation.applications.producers import Closer, TransactionalWriter, Writer
 from tests.simulation.applications.replays import Archive, Rejecter, Replayer, TransactionalRejecter
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.stages import MAX_MESSAGE_BYTES, OUTPUT, Line, Transformer
@@ -53,6 +53,7 @@ class Scenario:
             world.settings[DELIVERY_LIMIT] = 10
         self.stage.has_batches = self.kind in WORKER_KINDS and self._has_variant("Batched", 0.45)
         self.stage.has_signals = self.kind == "group" and self._has_variant("SIGTERM", 0.25)
+        self.stage.has_eager_tasks = self._has_variant("eager", 0.2)
         if not self.cluster and world.chance(0.3):
             world.settings["max.incremental.fetch.session.cache.slots"] = 0
         self.writers, self.readers, self.groups, self.queues = [], [], [], []
@@ -105,6 +106,8 @@ class Scenario:
         self.writers.append(Service(stage, "writer", Writer))
         if self.world.chance(0.4):
             self.writers.append(Service(stage, "transactor", TransactionalWriter))
+        if self._has_variant("closer", 0.25):
+            self.writers.append(Service(stage, "closer", Closer))
         kind, count = self.kind, random.randint(2, 3)
         if kind == "group":
             self.groups.append(Group(stage, kind, random.choice(SUBSCRIPTIONS)))

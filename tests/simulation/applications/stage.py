@@ -43,6 +43,8 @@ class Stage:
         """Whether most workers have a `Batched` handler, and writers send enough to fill it."""
         self.has_signals = False
         """Whether members that poll are often stopped with a record in hand."""
+        self.has_eager_tasks = False
+        """Whether the applications' tasks start as under `asyncio.eager_task_factory`."""
         self.disturbed_until = -1
         self.processes = []
         self.topics = []
@@ -114,11 +116,13 @@ class Stage:
 
 def _create_task(loop, coroutine, **options):
     """A killed process keeps its tasks, because collecting them would run their `finally` blocks."""
-    task = asyncio.Task(coroutine, loop=loop, **options)
-    tasks = getattr(PROCESS.get(), "tasks", None)
-    if tasks is not None:
-        tasks[task] = None
-        task.add_done_callback(tasks.pop)
+    process = PROCESS.get()
+    tasks = getattr(process, "tasks", None)
+    if tasks is None:
+        return asyncio.Task(coroutine, loop=loop, **options)
+    task = asyncio.Task(coroutine, loop=loop, **{"eager_start": process.stage.has_eager_tasks} | options)
+    tasks[task] = None
+    task.add_done_callback(tasks.pop)
     return task
 
 

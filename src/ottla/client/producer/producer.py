@@ -10,13 +10,13 @@ request dominates in Python.
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
 from typing import Any, Final, Generic, Self, cast
 
-from ottla.client.arguments.forms import HeadersLike
+from ottla.client.arguments.forms import HeadersLike, poll_timeout_ms
 from ottla.client.arguments.validation import (
     NON_NEGATIVE,
     POSITIVE,
@@ -26,7 +26,7 @@ from ottla.client.arguments.validation import (
     conform,
     hot_path,
 )
-from ottla.client.errors import BufferFull, ClientClosed
+from ottla.client.errors import BufferFull, ClientClosed, DeliveryExpired
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.cluster_settings import ClusterSettings
@@ -35,12 +35,12 @@ from ottla.client.network.wait_notice import WaitNotice
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import ProducerBatch
+from ottla.client.producer.closing import Closing
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
-from ottla.client.producer.failures import Failures
-from ottla.client.producer.flushing import CLOSE_PATIENCE_SECONDS, wait_until_settled
+from ottla.client.producer.failures import Failures, first_unreported
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.router import OutgoingRecord, RecordRouter, TopicQueues
-from ottla.client.producer.sender import Sender, SenderSettings
+from ottla.client.producer.sender import LONG_HOLD_SECONDS, Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
 from ottla.client.runtime.at_exit import OpenProducer, exit_flush
 from ottla.client.runtime.foreign_errors import add_note
@@ -123,8 +123,8 @@ class ProducerSettings:
 class Producer(Generic[SentKeyT, SentValueT]):
     """Sends records to any Kafka-compatible cluster. Tasks on one event loop may share it.
 
-    Leaving an `async with` block calls `close`, also after an exception or a cancellation. In an outage that can take
-    `delivery_timeout_ms`; a further cancellation ends the wait within 2 s.
+    Leaving an `async with` block calls `close`, also after an exception. A block that was cancelled, or interrupted by
+    Ctrl-C, counts as a cancelled `close`.
 
     Type checkers infer the types of keys and values from the serializers, as in `Producer[str, Order]`.
 
@@ -227,46 +227,66 @@ class Producer(Generic[SentKeyT, SentValueT]):
             async with self._cluster.time_limit():
                 await self._transactions.initialize()
 
-    async def close(self) -> None:
-        """Stop accepting records, flush and disconnect. An open transaction is aborted with a warning.
+    async def close(self, timeout_ms: float | None = None) -> None:
+        """Stop accepting records, deliver the buffer and disconnect. An open transaction is aborted with a warning.
 
-        If the close is cancelled in its first 2 s, it still goes on for as long as records are being delivered.
+        A close that is cancelled goes on until each record is delivered or has failed, or until none has been delivered
+        for 8 s. It then logs any loss and raises the cancellation. So `asyncio.timeout` does not shorten a close; pass
+        `timeout_ms` instead, or call `abandon` to stop at once.
+
+        Args:
+            timeout_ms: How long to wait at most. By default, each record is retried for its `delivery_timeout_ms`.
 
         Raises:
-            KafkaError: As for `flush`. The producer is closed regardless.
+            DeliveryExpired: `timeout_ms` has passed. The remaining records may or may not be stored.
+            KafkaError: As for `flush`. After either error, the producer is closed.
         """
-        self._cluster.check_loop()
-        self._accumulator.refuse(ClientClosed())
-        try:
-            # A loop over `enqueue` seldom waits, so a Ctrl-C during that loop may still be pending. It was not meant
-            # for the flush, so it must arrive before that.
-            if (task := asyncio.current_task()) is not None and task.cancelling():
-                await asyncio.sleep(0)
-        finally:
-            await self._flush_and_disconnect()
+        await self._close(poll_timeout_ms(timeout_ms), block_error=None)
 
-    async def _flush_and_disconnect(self) -> None:
-        failure: KafkaError | None = None
+    async def _close(self, limit_ms: int | None, block_error: BaseException | None) -> None:
+        """`block_error` is the exception that has ended the producer's block, which no `KafkaError` may replace."""
+        self._cluster.check_loop()
+        failed_before = self.failed_count
+        is_cancelled = isinstance(block_error, asyncio.CancelledError | KeyboardInterrupt)
+        notice = self._wait_notice
+        closing = Closing(self._cluster.progress, notice, is_cancelled=is_cancelled)
         try:
-            if self._transactions is None:
-                await self._flush(CLOSE_PATIENCE_SECONDS)
-            else:
-                if self._transactions.is_forgotten:
-                    _log.warning(
-                        "aborting the open transaction, because the producer was closed without a commit; "
-                        "commit or abort it first"
-                    )
-                await self._abort_quietly()
-        except KafkaError as error:
-            failure = error
+            with notice.after(sys.exception()) if block_error is None else notice.in_cleanup(block_error):
+                await closing.wait_for(self._deliver_or_abort, None if limit_ms is None else limit_ms / 1000)
+        except KeyboardInterrupt:
+            await self.abandon()
             raise
-        finally:
-            try:
-                await self.abandon()
-            except asyncio.CancelledError:
-                if failure is not None:  # the cancellation replaces it
-                    _log.warning("not all records were delivered: %s", failure)
-                raise
+        awaited = self._describe_awaited()
+        with closing.putting_off_cancellation():
+            await self.abandon()
+
+        failure = closing.failure
+        if closing.has_timed_out:
+            self._failures.take_error()  # `abandon` has logged these, and the end of a block must not raise them again
+            failure = DeliveryExpired(f"the producer was closed after waiting {limit_ms} ms for {awaited}")
+        ending = closing.cancellation or block_error
+        if ending is not None:
+            if failure is not None:
+                _log.warning("not all records were delivered: %s", failure)
+            if self.failed_count > failed_before:
+                add_note(ending, f"the producer closed with {self.failed_count - failed_before} undelivered records")
+        if closing.cancellation is not None:
+            raise closing.cancellation
+        if failure is not None and block_error is None:
+            raise failure
+
+    async def _deliver_or_abort(self) -> None:
+        """The work of a close. If it is cancelled, another call continues it."""
+        self._accumulator.refuse(ClientClosed())
+        if self._transactions is None:
+            await self.flush()
+            return
+        if self._transactions.is_forgotten:
+            _log.warning(
+                "aborting the open transaction, because the producer was closed without a commit; "
+                "commit or abort it first"
+            )
+        await self._abort_quietly()
 
     async def abandon(self) -> None:
         """Close immediately. Undelivered records fail with `DeliveryExpired`."""
@@ -293,44 +313,22 @@ class Producer(Generic[SentKeyT, SentValueT]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if error is not None:
-            await self._finish_close(self.close(), error)
-            return
-        # The close has a task of its own, so that it outlives a first cancellation and delivers the buffer. A second
-        # one ends it.
-        closing = asyncio.create_task(self.close())
-        try:
-            with self._wait_notice.after(sys.exception()):
-                await asyncio.wait([closing])
-        except asyncio.CancelledError as cancellation:
-            # `asyncio.run` cancels every task at its end, so the close may never have started.
-            await self._finish_close(self.close() if closing.cancelled() else closing, cancellation)
-            raise
-        closing.result()
-
-    async def _finish_close(self, closing: Awaitable[None], error: BaseException) -> None:
-        """Wait for the close of a block that ends with `error`, and note any loss on that exception."""
-        failed_before = self.failed_count
-        try:
-            with self._wait_notice.in_cleanup(error):
-                await closing
-        except KafkaError as failure:  # it must not replace the exception that has ended the block
-            _log.warning("not all records were delivered: %s", failure)
-        if self.failed_count > failed_before:
-            add_note(error, f"the producer closed with {self.failed_count - failed_before} undelivered records")
+        await self._close(None, block_error=error)
 
     def __del__(self) -> None:
         if (at_exit := getattr(self, "_at_exit", None)) is not None:  # unless the constructor has raised
             at_exit.report(is_last=True)
 
     def _describe_wait(self) -> str:
-        if count := self._pending_count():
-            awaited, risk = f"the delivery of {records_text(count)}", "lose records"
-        elif self._transactions is not None:
-            awaited, risk = "the end of the transaction", "leave it open until it times out"
-        else:
-            return "waiting for the producer's connections to close; press Ctrl-C to stop waiting"
-        return f"waiting for {awaited} ({self._obstacle()}); press Ctrl-C to stop waiting, which may {risk}"
+        """Under `asyncio.run`, the first two presses of Ctrl-C only cancel a close. The third ends its wait."""
+        risk = "lose records" if self._transactions is None else "leave the transaction open until it times out"
+        return f"waiting for {self._describe_awaited()}; press Ctrl-C repeatedly to stop waiting, which may {risk}"
+
+    def _describe_awaited(self) -> str:
+        count = self._pending_count()
+        if self._transactions is not None and not count:
+            return f"the end of the transaction ({self._obstacle()})"
+        return f"the delivery of {records_text(count)} ({self._obstacle()})"
 
     def _obstacle(self) -> str:
         return self._cluster.limits.describe_obstacle(self._delaying_error())
@@ -412,7 +410,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
     ) -> Delivery:
         """Put a record in the buffer, and return before it is stored. Takes the arguments of `send`.
 
-        This waits only for the topic's metadata and for buffer space, up to `max_block_ms`.
+        This waits for the topic's metadata and for buffer space, up to `max_block_ms`. If your code has kept the event
+        loop from running, as a loop over a database cursor does, it also waits briefly for the earlier records.
 
         Returns:
             A `Delivery` to await. If it is never awaited, its error is logged, and raised by `flush` or `close`.
@@ -420,7 +419,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
         Raises:
             Exception: As for `send`, except for the errors of the delivery.
         """
-        if self._is_simple and not self._sender.is_woken:
+        if self._is_simple and not self._sender.needs_turn():
             placed = self._router.send(topic, value, key, partition, headers, timestamp_ms)
             return placed if type(placed) is Delivery else await self._place_blocking(cast(OutgoingRecord, placed))
         return await self._enqueue_in_steps(topic, value, key, partition, headers, timestamp_ms)
@@ -433,8 +432,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
         transactions = self._transactions
         transaction = 0 if transactions is None else transactions.start_send()
         try:
-            if self._sender.is_woken:
-                await asyncio.sleep(0)  # let the sender run even if the application never yields
+            if self._sender.needs_turn():
+                await self._let_sender_run()
             if self._topic_serializers is not None:
                 key, value = await self._topic_serializers.apply(topic, key, value)
             record = self._router.record(topic, value, key, partition, headers, timestamp_ms)
@@ -449,18 +448,36 @@ class Producer(Generic[SentKeyT, SentValueT]):
             if transactions is not None:
                 transactions.end_send(transaction)
 
+    async def _let_sender_run(self) -> None:
+        """Give the event loop to the sender, even if the application never waits for anything else.
+
+        One turn of the loop sends a batch on an open connection. But opening a connection takes dozens of turns and
+        several round trips, and would time out at one turn for each row of a slow source. So after the application has
+        held the loop for long, this waits for the oldest batch, for up to a tenth of that time.
+        """
+        held_seconds = self._sender.held_seconds()
+        if held_seconds >= LONG_HOLD_SECONDS and (batches := self._accumulator.unsettled):
+            await asyncio.wait([batches[0].done], timeout=min(held_seconds / 10, self._settings.max_block_ms / 1000))
+        else:
+            await asyncio.sleep(0)
+        self._sender.begin_hold()
+
     async def flush(self) -> None:
         """Send all buffered records now and wait for their results.
 
         Raises:
             KafkaError: The first error of a record whose `Delivery` was not awaited.
         """
-        await self._flush(patience_seconds=0)
-
-    async def _flush(self, patience_seconds: float) -> None:
         self.send_buffered()
+        error: KafkaError | None = None
+        batches = self._accumulator.unsettled
         with self._wait_notice.after(sys.exception()):
-            error = await wait_until_settled(self._accumulator, patience_seconds)
+            while batches:
+                for batch in batches:
+                    if not batch.done.done():
+                        await asyncio.wait([batch.done])
+                error = error or first_unreported(batches)
+                batches = [part for batch in batches for part in batch.parts]  # the halves of those that were too large
         error = self._failures.take_error() or error  # a concurrent flush may have taken the failures
         if error is None and self._transactions is not None:
             error = self._transactions.error
@@ -608,6 +625,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
             if self._transactions is not None:
                 self._transactions.check_writable(record.transaction)
             if delivery := self._router.place(record):
+                self._sender.begin_hold()
                 return delivery
             self._accumulator.check_accepting()
             if self._router.is_routable(record):

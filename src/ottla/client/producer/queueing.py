@@ -116,16 +116,13 @@ class QueueingProducer(Producer):
         self._drain()
         await super().abort_transaction()
 
-    async def close(self) -> None:
+    async def _deliver_or_abort(self) -> None:
         self.inbox.is_closed = True
-        try:
-            self._drain()
-            if self._transactions is None:
-                await self.catch_up()
-        except BaseException:
-            await self.abandon()
-            raise
-        await super().close()
+        self._drain()
+        if self._transactions is None:
+            self.send_buffered()  # the lookup of one topic must not delay the records of others
+            await self.catch_up()
+        await super()._deliver_or_abort()
 
     async def abandon(self) -> None:
         self.inbox.is_closed = True
@@ -185,7 +182,7 @@ class QueueingProducer(Producer):
         backlog = self._backlogs.get(record.topic)
         if backlog is None:
             backlog = self._backlogs[record.topic] = deque()
-            task = asyncio.get_running_loop().create_task(self._work_off(backlog))
+            task = asyncio.get_running_loop().create_task(self._work_off(backlog), eager_start=False)
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         backlog.append((record, self._accumulator.deadline_for(asyncio.get_running_loop().time())))

@@ -142,10 +142,10 @@ class LazyProducer(Producer[SentKeyT, SentValueT]):
         if (producer := self._existing()) is not None:
             producer.send_buffered()
 
-    def close(self) -> None:
+    def close(self, timeout_ms: float | None = None) -> None:
         """Close this process's producer, if it has one."""
         if (producer := self._detached()) is not None:
-            producer.close()
+            producer.close(timeout_ms)
 
     def abandon(self) -> None:
         """Close this process's producer without a flush, if it has one."""

@@ -6,6 +6,7 @@ import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, Generic
 
@@ -357,16 +358,30 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
 
     def flush(self) -> None:
         """Send all buffered records now and wait for their results. See `ottla.client.Producer.flush`."""
-        self._run_with_notice(self._target.flush)
+        self._loop.run(self._with_notice(self._target.flush))
 
-    def close(self) -> None:
-        """Blocking form of `ottla.client.Producer.close`."""
-        if self._loop.is_alive:
-            self._run_with_notice(self._target.close)
+    def close(self, timeout_ms: float | None = None) -> None:
+        """Blocking form of `ottla.client.Producer.close`.
 
-    def _run_with_notice(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Run a call that explains a long wait if this thread is handling Ctrl-C, as in a `finally` block."""
-        self._loop.run(async_producer.wait_notice(self._target).around(work, sys.exception()))
+        Ctrl-C raises `KeyboardInterrupt` at once. The close then counts as cancelled and goes on in the background, and
+        the process waits for it at its exit. A second Ctrl-C discards the buffer.
+        """
+        self._wait_for_close(partial(self._target.close, timeout_ms))
+
+    def _wait_for_close(self, close: Callable[[], Awaitable[None]]) -> None:
+        if not self._loop.is_alive:
+            return
+        was_interrupted = isinstance(sys.exception(), KeyboardInterrupt)
+        try:
+            self._loop.run(self._with_notice(close))
+        except KeyboardInterrupt:
+            if was_interrupted:  # or the exit would begin the wait that the user has just ended
+                self.abandon()
+            raise
+
+    def _with_notice(self, work: Callable[[], Awaitable[None]]) -> Coroutine[Any, Any, None]:
+        """Make a call explain a long wait if this thread is handling Ctrl-C, as in a `finally` block."""
+        return async_producer.wait_notice(self._target).around(work, sys.exception())
 
     def abandon(self) -> None:
         """Blocking form of `ottla.client.Producer.abandon`."""
@@ -380,10 +395,7 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if error is None:
-            self.close()
-        elif self._loop.is_alive:  # a failed flush must not replace the exception
-            self._loop.run(self._target.__aexit__(kind, error, traceback))
+        self._wait_for_close(partial(self._target.__aexit__, kind, error, traceback))
 
 
 def _choose(partitioner: Partitioner, topic: str, key: bytes | None, value: bytes | None, count: int) -> int:
