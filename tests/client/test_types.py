@@ -121,7 +121,7 @@ def test_an_annotation_with_type_parameters_can_be_evaluated(generic):
     ],
 )
 def test_type_checkers_know_the_names_that_are_converted_to_an_enum(alias):
-    enum, literal = get_args(alias)
+    enum, literal = get_args(alias.__value__)
     names = set(enum.__members__) - {"UNKNOWN"}
     assert set(get_args(literal)) == names | {name.lower() for name in names}
     assert all(conform("it", name.title(), alias) is enum[name] for name in names)

@@ -153,13 +153,21 @@ def _asyncio_form(blocking: griffe.Object) -> griffe.Object:
 
 def _is_declared(attribute: griffe.Attribute) -> bool:
     """Exclude undocumented attributes that a constructor merely assigns, and inherited ones."""
-    is_assigned = attribute.labels == {"instance-attribute"} and attribute.value is not None
-    return attribute.docstring is not None or not (is_assigned or attribute.inherited)
+    return attribute.docstring is not None or not (_is_assigned(attribute) or attribute.inherited)
+
+
+def _is_assigned(attribute: griffe.Attribute) -> bool:
+    """Return whether a constructor sets the attribute. Otherwise its value is the default of a field."""
+    constructor = attribute.parent.members.get("__init__")
+    if constructor is None or not constructor.lineno or attribute.labels != {"instance-attribute"}:
+        return False
+    return constructor.lineno <= attribute.lineno <= constructor.endlineno
 
 
 def _attribute(attribute: griffe.Attribute) -> str:
     declaration = attribute.name if attribute.annotation is None else f"{attribute.name}: {attribute.annotation}"
-    if attribute.annotation is not None and attribute.value is not None and "class-attribute" in attribute.labels:
+    has_default = attribute.parent.is_class and attribute.value is not None and not _is_assigned(attribute)
+    if attribute.annotation is not None and has_default:
         declaration += f" = {attribute.value}"
     return _item(declaration, attribute.docstring.value if attribute.docstring else "")
 

@@ -7,7 +7,6 @@ crate, has wheels for every platform. Both engines are imported on first use, si
 from collections.abc import Callable
 from typing import NamedTuple
 
-lazy import re2
 lazy from pydantic_core import SchemaError, SchemaValidator, core_schema
 
 from ottla.regexes.translation import InvalidPattern, NeedsRe2, translate
@@ -33,6 +32,8 @@ def compile_regex(pattern: str, max_memory_bytes: int, *, is_whole: bool) -> Com
 
 
 def _compile_with_re2(pattern: str, max_memory_bytes: int, is_whole: bool) -> CompiledPattern:
+    import re2
+
     options = re2.Options()
     options.log_errors = False
     options.never_capture = True
