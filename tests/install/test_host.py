@@ -472,9 +472,9 @@ def test_a_wheel_needs_no_compiler_and_uninstalling_leaves_the_data(tmp_path, wi
         host.run("rm /usr/bin/*gcc* /usr/bin/cc /srv/wheels/setuptools-*; install -D -m 644 /dev/null " + SETTINGS)
         host.run("cp dist/*.whl dist/ottla-0.9.0-py3-none-any.whl")  # as an earlier installation has left it
         assert "expected a wheel named" in host.attempt("contrib/install --wheel dist/ottla-0.9.0-*").stderr
-        host.run("mount -t tmpfs -o size=100M tmpfs /opt")
+        host.run("mount --mkdir -t tmpfs -o size=100M tmpfs /opt/ottla-releases")
         assert "free some space" in host.attempt(install).stderr
-        host.run(f"umount /opt\n{install}")
+        host.run(f"umount /opt/ottla-releases\n{install}")
         assert host.run("readlink /opt/ottla/bin/python3.15") == "/opt/python3.15/bin/python3.15"
         host.run("echo kept | ottla produce orders; systemctl enable --now ottla-backup.timer")
 
