@@ -92,6 +92,8 @@ class Backlog:
         """The partitions that are paused because they have reached their ends."""
         self._has_record_waiting = False
         """Whether the last poll has found a record below its end. A busy worker leaves it in the buffer."""
+        self.refused_commits = 0
+        """How often the group has refused the commit at the end, so that the read had to go on."""
 
     async def next[T](self, take: Callable[[int], T | None]) -> T | None:
         """Wait for a result of `take`, which gets the offset to stop at. Return None at the end."""

@@ -798,6 +798,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             until_end: Read only the records that are waiting, then auto-commit if enabled and stop. A member first
                 waits for its assignment, and raises if joining keeps failing. Paused partitions are left out. It
                 waits for the transactions that are open, and raises `BlockedByTransaction` after `api_timeout_ms`.
+                If a rebalance refuses the last commit, the member joins again and repeats the uncommitted records.
+                It raises the fifth such refusal.
 
         Returns:
             The iterator.

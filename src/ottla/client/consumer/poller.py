@@ -22,6 +22,7 @@ from ottla.clock import real_monotonic
 from ottla.errors import OffsetOutOfRange
 from ottla.model import TopicPartition
 from ottla.records.reading import NO_LIMIT
+lazy from ottla.client.consumer.commit_sender import REBALANCE_ERRORS
 lazy from ottla.client.consumer.group_consumer import GroupConsumer
 
 type TakeBatch = Callable[[int], ConsumerBatch | None]
@@ -30,6 +31,8 @@ type Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
 
 YIELD_SECONDS: Final = 0.02
 """Polls yield this often. Else a loop that awaits nothing else would stop heartbeats until the buffer is empty."""
+LAST_COMMIT_ATTEMPTS: Final = 5
+"""The limit for the commit at the end of a backlog. Each attempt that fails makes the application repeat records."""
 NO_COMMIT_CHOICE: Final = """\
 a loop in a group must say when its records count as finished, because the group skips what is committed. Choose one:
   consumer.process(handler)                commits each record after its handler has returned
@@ -170,11 +173,28 @@ class Poller:
         return self._next_of_backlog(take, backlog)
 
     async def _next_of_backlog[T](self, take: Callable[[int], T | None], backlog: Backlog) -> T | None:
-        result = await backlog.next(take)
-        if result is None and self.group is not None and self.group.commits.auto_commits:
-            self._collector.acknowledge()
-            await self.group.commits.commit()
+        while (result := await backlog.next(take)) is None:
+            if await self._commit_at_end(backlog):
+                break
         return result
+
+    async def _commit_at_end(self, backlog: Backlog) -> bool:
+        """Auto-commit a backlog that has been read. Return False if the group has moved on, and refused the commit.
+
+        The member then joins again. It may get its partitions back at older offsets, so the read has not ended yet.
+        """
+        group = self.group
+        if group is None or not group.commits.auto_commits:
+            return True
+        self._collector.acknowledge()
+        try:
+            await group.commits.commit()
+        except REBALANCE_ERRORS:
+            backlog.refused_commits += 1
+            if not group.is_subscribed or backlog.refused_commits >= LAST_COMMIT_ATTEMPTS:
+                raise
+            return False
+        return True
 
     def open_backlog(
         self, consumer: BacklogReader, until_ms: int | None = None, is_busy: Callable[[], bool] = lambda: False
