@@ -31,7 +31,7 @@ One event loop owns all of this state. A method that does not await is therefore
 import asyncio
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from ottla.client.arguments.forms import Partitions, Topics, subscribed_topics
 from ottla.client.consumer.deserializing import Preparations, plain_deserializers
@@ -53,6 +53,11 @@ from ottla.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 lazy from ottla.client.consumer.group_consumer import GroupConsumer
+
+SUBSCRIBE_NEEDS_GROUP: Final = """\
+`subscribe` needs a group, but this consumer has no group. Choose one:
+  Consumer(..., group=...)       to share the records among workers, and to continue where they have stopped
+  consumer.assign_topics(TOPIC)  in place of `subscribe`, to read the whole topic at each start"""
 
 
 class ConsumerCore:
@@ -206,6 +211,8 @@ class ConsumerCore:
         """Let the group assign the partitions."""
         self._check_open()
         self._reject_handler()
+        if self.group_settings is None:
+            raise ValueError(SUBSCRIBE_NEEDS_GROUP)
         group, names = self.require_group(), subscribed_topics(topics)
         self.poller.unread_unfinished(sys.exception())
         self.poller.subscriber = asyncio.current_task()

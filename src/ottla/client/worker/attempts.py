@@ -248,6 +248,8 @@ class Attempts:
         add_note(error, f"while processing {describe(work)}, which is not committed")
         if decision is not None:
             add_note(error, f"on_error returned {decision!r}; expected Retry(...), Skip() or None")
+        elif self._dead_letters is None and is_undecoded(work.jobs[0].record, error):
+            add_note(error, "to set aside each record that cannot be deserialized, pass on_error=DeadLetters(TOPIC)")
         self._fail(error)
 
     def end_undone(self, work: Work, result: object) -> None:

@@ -12,16 +12,19 @@ Most of the worker's modules are imported on first use, so that a consumer that 
 
 import asyncio
 from collections.abc import Callable
+lazy import shlex
 
 from ottla.client.consumer.backlog import BacklogReader
 from ottla.client.consumer.core import ConsumerCore
 from ottla.client.consumer.health import find_problems
 from ottla.client.consumer.progress import PollTracker
+from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
 from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.client.runtime.foreign_errors import add_note, attribute_of
 from ottla.client.worker.letters.policy import NOT_COUNTED, DeadLetters, ReplayResult
 from ottla.client.worker.running_call import RunningCall
-from ottla.model import IsolationLevel
+from ottla.model import IsolationLevel, TopicPartition
 lazy from ottla.client.producer.outputs import check_transactional, cluster_id_of
 lazy from ottla.client.worker.assembly import Host, assemble_for_partitions
 lazy from ottla.client.worker.options import ProcessOptions
@@ -103,7 +106,26 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
             self.core.progress = PollTracker()
         if error is not None:
             self._reader_at_error = self.core.poller.reader
+            self._explain_how_to_skip(error, source)
         return error
+
+    def _explain_how_to_skip(self, error: BaseException, source: PartitionSource) -> None:
+        """If a deserializer has stopped the worker, every restart stops there too. Name the command that gets past."""
+        record, group_id = attribute_of(error, "consumer_record"), self.core.group_id
+        if group_id is None or not isinstance(record, ConsumerRecord):
+            return
+        first_unfinished = source.given_up.get(TopicPartition(record.topic, record.partition))
+        if first_unfinished is None:  # the handler has read that record itself, with another consumer
+            return
+        place = f"--topic {record.topic} --partition {record.partition} --to {record.offset + 1}"
+        command = f"ottla groups reset {shlex.quote(group_id)} {place}"
+        note = f"to skip this record, stop the group's workers and run `{command}`"
+        if first_unfinished < record.offset:
+            note += (
+                f"; but first start the worker again until this warning is gone, "
+                f"because the command would also skip unfinished records from offset {first_unfinished} on"
+            )
+        add_note(error, note)
 
     # ---- the replay
 
