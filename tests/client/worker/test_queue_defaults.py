@@ -139,6 +139,28 @@ def test_a_running_member_looks_up_the_transaction_of_a_last_delivery(ottla_brok
         assert consumer.next_record().value == (b"in a transaction" if commits else b"last")
 
 
+@with_acls
+def test_a_running_member_does_not_discard_a_last_delivery_whose_transaction_is_open(ottla_broker, monkeypatch):
+    monkeypatch.setattr("ottla.client.share.group_setup.OPEN_TRANSACTION_MS", 10)
+    ottla_broker.create_topic("t")
+    configure(ottla_broker, {LIMIT: "2"})
+    restrict(ottla_broker)
+    producer = sync.Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="s"))
+    with producer, sync.ShareConsumer(ottla_broker.address, group="g") as consumer:
+        consumer.subscribe("t")
+        assert work(ottla_broker) == []
+        ottla_broker.produce("t", "first")
+        consumer.accept(consumer.next_record())
+        producer.begin_transaction()
+        producer.send("t", b"undecided")
+        with pytest.raises(GroupAuthorizationFailed, match=ISOLATION):
+            consumer.next_record()
+        ottla_broker.produce("t", "last")  # a member that has discarded the job would return this one
+        with pytest.raises(GroupAuthorizationFailed, match=ISOLATION):
+            consumer.next_record()
+        producer.commit_transaction()
+
+
 @pytest.mark.ottla({"auto.create.topics.enable": False})
 @pytest.mark.parametrize(("group", "topic"), [("g", "g.dead"), ("mail workers/1", "mail_workers_1.dead")])
 def test_a_last_delivery_is_saved_without_on_error(ottla_broker, group, topic):
