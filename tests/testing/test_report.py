@@ -62,9 +62,16 @@ def test_a_successful_command_gets_no_report(capfd):
     assert capfd.readouterr() == ("output\n", "")
 
 
-def test_a_command_that_fails_after_ordinary_work_gets_no_report(capfd):
-    assert run_command(["run", "-t", "t", sys.executable, "-c", ORDINARY_WORK]) == 4
-    assert capfd.readouterr() == ("tea\n", "")
+def test_a_command_that_fails_after_ordinary_work_gets_only_the_state_of_its_last_consumer(capfd):
+    script = f"for run in 1 2; do {shlex.join([sys.executable, '-c', ORDINARY_WORK])}; done"
+    assert run_command(["run", "-t", "t", "sh", "-c", script]) == 4
+    out, err = capfd.readouterr()
+    assert out == "tea\ntea\n"
+    _, title, consumer, partition = err.splitlines()
+    assert title == "Consumers:"
+    assert consumer.startswith("  client 'rdkafka' in group 'g': last request ")
+    assert consumer.endswith("no longer a member, disconnected")
+    assert partition == "    t-0, offsets 0..2: started at 1, fetched up to 2, last commit 2"
 
 
 def test_the_report_of_a_command_shows_a_refused_login_but_no_password(capfd, tmp_path):

@@ -183,6 +183,11 @@ class ProtocolListener:
         """The number of open connections, including those waiting for admission."""
         return len(self._connections)
 
+    @property
+    def streams(self) -> list[Stream]:
+        """The open connections."""
+        return list(self._connections)
+
     def duplicate(self) -> ProtocolListener:
         """Return an unbound listener with the same name, protocol and limits."""
         return ProtocolListener(
@@ -235,6 +240,10 @@ class ProtocolListener:
             with socket.fromfd(bound.fileno(), bound.family, bound.type) as duplicate:
                 duplicate.listen(self._socket_settings.backlog)
         await self._server.start_serving()
+
+    async def adopt(self, connection: socket.socket) -> None:
+        """Serve a connection that an earlier listener has accepted. A test broker does so after a reset."""
+        await asyncio.get_running_loop().connect_accepted_socket(self._new_stream, connection)
 
     def stop_accepting(self) -> None:
         """Accept no further connections. The listening sockets are closed when `drain` or `abort` returns."""

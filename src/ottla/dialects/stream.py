@@ -16,6 +16,7 @@ import asyncio
 import errno
 import logging
 import os
+import socket
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, cast
@@ -181,6 +182,14 @@ class Stream(asyncio.BufferedProtocol):
             del early[:taken]
             session.received(taken)
             self._account(session.buffered_bytes())
+
+    def detach(self) -> socket.socket | None:
+        """End this stream without closing the connection. Return the socket, unless it is being closed already."""
+        if self._transport is None or self._transport.is_closing():
+            return None
+        duplicate: socket.socket = self._transport.get_extra_info("socket").dup()
+        self.abort()
+        return duplicate
 
     # -- memory ---------------------------------------------------------------------------------------------------
 

@@ -50,6 +50,11 @@ def to_versions(name: str, versions: object) -> Any:
     return conform(name, versions or {}, Mapping[str, int | None])
 
 
+def unchecked(name: str, value: object) -> object:
+    """Leave an argument to the function that takes it."""
+    return value
+
+
 def to_bytes(name: str, value: object) -> bytes | None:
     """Convert part of a record. Raises `TypeError` if it is neither text nor bytes."""
     if isinstance(value, str):

@@ -18,6 +18,7 @@ from ottla.config.properties import format_properties
 from ottla.errors import KafkaError
 from ottla.schemas.extra import MissingExtra
 from ottla.testing.client_config import client_config, registry_config
+from ottla.testing.disturbance_names import NONE_HAPPENED, parse_disturbances
 from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.sweeper import swept_directory
 from ottla.testing.wrapped_command import WrappedCommand
@@ -59,6 +60,12 @@ REGISTRY_VARIABLES: Final = ("OTTLA_REGISTRY", "SCHEMA_REGISTRY_URL")
     metavar="PORT",
     help="Serve a schema registry on this port instead of a free one. Implies --registry.",
 )
+@click.option(
+    "--disturb",
+    default="",
+    metavar="NAME[,...]",
+    help="Make records repeat, to find delivery bugs: all, lost-ack or lost-commit.",
+)
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def run(
     topics: Sequence[str],
@@ -70,6 +77,7 @@ def run(
     kafka_version: str | None,
     registry: bool,
     registry_port: int | None,
+    disturb: str,
     command: Sequence[str],
 ) -> None:
     """Run COMMAND with a temporary broker, and exit with its exit code.
@@ -79,7 +87,8 @@ def run(
     OTTLA_REGISTRY and SCHEMA_REGISTRY_URL.
 
     If a port of --port or --registry-port is in use, COMMAND is not run, and the exit code is 1. If COMMAND fails,
-    the broker's refused logins, closed connections and last error responses are printed on stderr.
+    the state of its consumers and the last refused logins, closed connections and error responses are printed on
+    stderr. With --disturb, the disturbances that happened are always printed there.
 
     Signals are passed on, and the broker runs until COMMAND has exited. At a terminal, Ctrl-C reaches COMMAND
     directly, so a SIGINT or SIGQUIT that is sent to `ottla run` alone is not passed on. If Ctrl-C kills COMMAND,
@@ -90,6 +99,10 @@ def run(
             raise click.BadParameter(f"{name!r} is not a variable name", param_hint="--env")
     if port is not None and registry_port in range(port, port + brokers):
         raise click.BadParameter(f"{registry_port} is the port of a broker", param_hint="--registry-port")
+    try:
+        disturbances = parse_disturbances(disturb)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--disturb") from None
     has_registry = registry or registry_port is not None
     with WrappedCommand() as wrapped, swept_directory("ottla-run-") as directory, ExitStack() as stack:
         _log_warnings(stack)
@@ -98,6 +111,8 @@ def run(
             broker = stack.enter_context(closing(BrokerService(options, scratch_in=directory)))
             if port is not None:
                 broker.use_port(port)
+            if disturbances:
+                broker.disturb(disturbances)
             location = broker.start(with_declared_topics(parse_overrides(overrides), topics))
             exported = _registry_variables(broker.registry_url(registry_port), location) if has_registry else {}
         except (ValueError, KafkaError, MissingExtra) as error:
@@ -108,7 +123,9 @@ def run(
             warn(warning)
         code = wrapped.run(command, _environment(location, variables, Path(directory)) | exported)
         if code != 0:
-            _print_report(broker.describe_errors())
+            _print_report(broker.describe_clients())
+        if disturbances:
+            _print_disturbances(broker.describe_disturbances())
     wrapped.die_if_interrupted()
     raise click.exceptions.Exit(code)
 
@@ -118,6 +135,12 @@ def _print_report(lines: Sequence[str]) -> None:
         say_error("the command failed. This is what the broker saw:")
     for line in lines:
         say(line)
+
+
+def _print_disturbances(lines: Sequence[str]) -> None:
+    say_error("these disturbances happened:" if lines else NONE_HAPPENED)
+    for line in lines:
+        say(f"  {line}")
 
 
 def _log_warnings(stack: ExitStack) -> None:

@@ -7,8 +7,10 @@ from ottla.broker.broker import Broker
 from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.errors import GroupIdNotFound, UnknownTopicOrPartition
-from ottla.testing.coordinators import describe_lag, get_group, lag, members_of, unmatched_topics
+from ottla.testing.coordinators import get_group, members_of, unmatched_topics
 from ottla.testing.host import BrokerHost
+from ottla.testing.lag import describe_lag, lag
+from ottla.testing.last_subscriptions import LastSubscriptions
 from ottla.testing.positions import Positions
 from ottla.testing.topics import describe_topic, read_topic
 from ottla.testing.waiting import NoPositions, NotYet
@@ -46,7 +48,7 @@ def is_stable(positions: Positions, group_id: str, count: int | None, is_patient
     return sorted(members)
 
 
-def has_no_lag(broker: Broker, group_id: str, topic: str | None) -> None:
-    lags = lag(broker, group_id, topic)
+def has_no_lag(last: LastSubscriptions, group_id: str, topic: str | None, broker: Broker) -> None:
+    lags = lag(last, group_id, topic, broker)
     if not lags or any(lags.values()):
         raise NotYet(describe_lag(lags))

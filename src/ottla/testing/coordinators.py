@@ -1,6 +1,5 @@
 """Direct access to a broker's groups and transactions, on its event loop."""
 
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -14,11 +13,9 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.share_state import ShareKey, ShareState
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
-from ottla.broker.share.window import FINISHED
 from ottla.client.arguments.validation import unknown
-from ottla.errors import ConcurrentTransactions, GroupIdNotFound, TransactionalIdNotFound, UnknownMemberId
-from ottla.model import IsolationLevel, TopicPartition
-from ottla.testing.topics import get_partitions, read_partition, user_topics
+from ottla.errors import ConcurrentTransactions, GroupIdNotFound, KafkaError, TransactionalIdNotFound, UnknownMemberId
+from ottla.testing.topics import user_topics
 
 FENCE_ATTEMPTS: Final = 500
 FENCE_BACKOFF_SECONDS: Final = 0.002
@@ -30,6 +27,18 @@ def get_group(broker: Broker, group_id: str) -> Group:
     if group_id not in groups:
         raise GroupIdNotFound(unknown("group", group_id, groups))
     return groups[group_id]
+
+
+def find_group(broker: Broker, group_id: str) -> Group | None:
+    """Return a group, or None if it is unknown or its coordinator is not loaded."""
+    with suppress(KafkaError):
+        return broker.groups.find(group_id)
+    return None
+
+
+def is_member(broker: Broker, group_id: str, member_id: str) -> bool:
+    group = find_group(broker, group_id)
+    return group is not None and member_id in group.members
 
 
 def members_of(group: Group) -> dict[str, str]:
@@ -48,58 +57,11 @@ def unmatched_topics(broker: Broker, group: Group) -> set[str]:
     return unmatched
 
 
-def lag(broker: Broker, group_id: str, topic: str | None = None) -> dict[TopicPartition, int]:
-    """Count the records after a group's offsets. Subtracting offsets would count transaction markers as lag."""
-    group = get_group(broker, group_id)
-    if isinstance(group, ShareGroup):
-        return _share_lag(broker, group, topic)
-    committed = broker.groups.committed_offsets(group_id)
-    topics = [
-        name
-        for name in user_topics(broker)
-        if name in committed or (not group.is_empty and group.is_subscribed_to(name))
-    ]
-    lags = {}
-    for name in topics if topic is None else [topic]:
-        for number, partition in enumerate(get_partitions(broker, name)):
-            position = committed.get(name, {}).get(number)
-            records = read_partition(
-                partition, 0 if position is None else position.offset, IsolationLevel.READ_COMMITTED
-            )
-            lags[partition.topic_partition] = sum(1 for _ in records)
-    return lags
-
-
-def _share_lag(broker: Broker, group: ShareGroup, topic: str | None) -> dict[TopicPartition, int]:
-    known = {*group.subscribed_topics(), *map(broker.topic_name, group.partitions.topic_ids)}
-    lags = {}
-    for name in [name for name in user_topics(broker) if name in known] if topic is None else [topic]:
-        for partition in get_partitions(broker, name):
-            state = share_state(broker, group, partition)
-            finished = [range(first, last + 1) for first, last, status, _ in state.runs if status in FINISHED]
-            records = read_partition(partition, max(0, state.start_offset), IsolationLevel.READ_COMMITTED)
-            lags[partition.topic_partition] = sum(all(one.offset not in run for run in finished) for one in records)
-    return lags
-
-
 def share_state(broker: Broker, group: ShareGroup, partition: Partition) -> ShareState:
     """Return a share group's stored state of a partition. Its start offset is negative until a member has fetched."""
     shards = broker.coordinators.share_state.shards
     key = ShareKey(group.group_id, partition.topic_id, partition.topic_partition.partition)
     return (shards.partition_count and shards.for_key(key.coordinator_key).find(key)) or ShareState()
-
-
-def describe_group(broker: Broker, group: Group) -> str:
-    """Return one line with a group's state, members and lag."""
-    line = f"{group.group_id!r}: {group.state_name}, clients {sorted(members_of(group).values())}"
-    return f"{line}, {describe_lag(lag(broker, group.group_id))}"
-
-
-def describe_lag(lags: Mapping[TopicPartition, int]) -> str:
-    if not lags:
-        return "no subscribed topic and no committed offset"
-    behind = ", ".join(f"{partition}: {count}" for partition, count in lags.items() if count)
-    return f"lag {sum(lags.values())}" + (f" ({behind})" if behind else "")
 
 
 def expel(broker: Broker, group_id: str, member_id: str | None, client_id: str | None) -> Steps[list[str]]:

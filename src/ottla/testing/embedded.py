@@ -1,6 +1,6 @@
 """`EmbeddedBroker`: the object behind the pytest fixtures."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from os import urandom
@@ -22,14 +22,17 @@ from ottla.testing.arguments import (
     to_properties,
     to_seconds,
     to_versions,
+    unchecked,
 )
 from ottla.testing.client_config import LibraryName, client_config, registry_config
+from ottla.testing.disturbance_names import parse_disturbances
 from ottla.testing.injector import FaultInjector
 from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.process.parent import ProcessEnded, RemoteBroker
 from ottla.testing.process.surroundings import Surroundings
 from ottla.testing.received import ReceivedRequest
 from ottla.testing.snapshot import Snapshot
+from ottla.testing.suite import Participant
 from ottla.testing.waiting import NoPositions, Wait
 from ottla.testing.warn import warn_without_failing
 lazy from ottla.client.registry.client import note_reset
@@ -61,6 +64,8 @@ class EmbeddedBroker:
         brokers: The number of nodes, at most 32. Each has its own id and port, and all share one store.
         kafka_version: Offer only the API versions of this Kafka release, from `"2.1"`.
         max_versions: The highest version of individual APIs, such as `{"Produce": 7}`. None hides an API.
+        disturb: The disturbances: `"all"`, `"none"`, or `"lost-ack"` and `"lost-commit"` in a list or with commas.
+            By default there are none, unless pytest's `--ottla-disturb` or the test's marker chooses some.
 
     Attributes:
         faults: Injects errors, delays, disconnects and other faults.
@@ -74,9 +79,10 @@ class EmbeddedBroker:
         brokers: int = 1,
         kafka_version: str | None = None,
         max_versions: Annotated[Mapping[str, int | None] | None, to_versions] = None,
+        disturb: Annotated[str | Collection[str] | None, unchecked] = "inherit",
     ) -> None:
         self._settings = settings or {}
-        misplaced = self._settings.keys() & {"secure", "brokers", "kafka_version", "max_versions"}
+        misplaced = self._settings.keys() & {"secure", "brokers", "kafka_version", "max_versions", "disturb"}
         if misplaced:
             name = min(misplaced)
             raise ConfigError(f"{name!r} is not a broker setting; pass {name}={self._settings[name]!r} as an argument")
@@ -88,7 +94,8 @@ class EmbeddedBroker:
         self._service = cast("BrokerService", remote)
         self._location: Location | None = None
         self._registry_url: str | None = None
-        self.faults: FaultInjector = FaultInjector(self._service)
+        self._participant = Participant(self._service, None if disturb == "inherit" else parse_disturbances(disturb))
+        self.faults: FaultInjector = FaultInjector(self._service, self._participant.unread_faults)
 
     def __repr__(self) -> str:
         with suppress(ProcessEnded):
@@ -177,6 +184,7 @@ class EmbeddedBroker:
             StartError: A port or directory cannot be used.
         """
         is_first_start = self._location is None
+        self._participant.open(self)
         self._location = self._service.start(self._overrides(), Surroundings.capture())
         started_addresses.add(self._location.address)
         if is_first_start:
@@ -212,6 +220,7 @@ class EmbeddedBroker:
             return
         with suppress(ProcessEnded):
             self._service.close()
+        self._participant.close()
 
     def snapshot(self) -> Snapshot:
         """Copy all stored state and the clock. This restarts the broker.
@@ -246,6 +255,8 @@ class EmbeddedBroker:
 
     def reset(self) -> None:
         """Delete all state, remove all faults and return to the real time. Create new consumers afterwards.
+
+        Idle connections without TLS or SASL stay open, as they do in `restore`, so a producer need not reconnect.
 
         Raises:
             RuntimeError: The broker uses a directory given in its settings, which is never deleted.
@@ -352,9 +363,12 @@ class EmbeddedBroker:
     def lag(self, group: str, topic: str | None = None) -> dict[TopicPartition, int]:
         """Count the committed records after a group's committed offsets, or those a share group has not finished.
 
+        Records also count while an earlier transaction that is still open hides them from consumers.
+
         Args:
             group: The group id.
-            topic: Only this topic; by default those that the group subscribes to or has offsets for.
+            topic: Only this topic; by default those that the group subscribes to or has offsets for. A group without
+                members keeps its last subscription.
 
         Returns:
             The count for each partition. All records count where the group has no offset.
@@ -368,8 +382,8 @@ class EmbeddedBroker:
         """Describe the broker, as pytest does for a failed test.
 
         Returns:
-            Text that lists the topics, the groups with their lag, the faults, and the last refused logins, closed
-            connections, error responses and warnings.
+            Text that lists the topics, the groups with their lag, what each consumer has fetched and committed, the
+            faults and disturbances, and the last refused logins, closed connections, error responses and warnings.
         """
         try:
             return self._service.report()
@@ -618,7 +632,7 @@ class EmbeddedBroker:
     ) -> Wait[list[ConsumerRecord]]:
         where = repr(topic) if partition is None else f"{topic!r} partition {partition}"
         check = partial(self._service.check_records, topic, count, partition)
-        return Wait(f"{count} record(s) in {where}", check, timeout)
+        return Wait(self, f"{count} record(s) in {where}", check, timeout)
 
     def _group_wait(self, group: str, members: int | None, timeout: float) -> Wait[list[str]]:
         expected = f"group {group!r} to be stable" + ("" if members is None else f" with {members} member(s)")
@@ -632,10 +646,10 @@ class EmbeddedBroker:
                 patience_ends = min(patience_ends, real_monotonic() + POSITION_SECONDS)
                 raise
 
-        return Wait(expected, check, timeout)
+        return Wait(self, expected, check, timeout)
 
     def _lag_wait(self, group: str, topic: str | None, timeout: float) -> Wait[None]:
-        return Wait(f"group {group!r} to have no lag", partial(self._service.check_no_lag, group, topic), timeout)
+        return Wait(self, f"group {group!r} to have no lag", partial(self._service.check_no_lag, group, topic), timeout)
 
 
 def _coordinator_key(group: str | None, transactional_id: str | None) -> tuple[str, bool]:

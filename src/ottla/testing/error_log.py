@@ -77,9 +77,9 @@ class ErrorLog(Interceptor):
             return
         for errors in response_errors(response, broker).values():
             for error, topic, partition in errors:
-                line = f"{API[header.api_key].name} from {_quoted(header.client_id)}: {error.name}"
+                line = f"{API[header.api_key].name} from {quoted(header.client_id)}: {error.name}"
                 if topic is not None:
-                    line += f" for {_quoted(topic)}" + ("" if partition is None else f" partition {partition}")
+                    line += f" for {quoted(topic)}" + ("" if partition is None else f" partition {partition}")
                 self.error_responses.add(line)
                 if topic in self._topics_to_create:
                     self._topics_to_create.remove(topic)
@@ -87,7 +87,8 @@ class ErrorLog(Interceptor):
                         self.has_hidden_new_topic = True
 
 
-def _quoted(name: str | None) -> str:
+def quoted(name: str | None) -> str:
+    """Return a name that a client has chosen, shortened and without control characters."""
     return f"{name!r:.{MAX_NAME_CHARACTERS}}"
 
 

@@ -2,8 +2,8 @@
 
 import logging
 import threading
-from collections.abc import Callable, Coroutine, Mapping
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
 from typing import Any, NamedTuple
 
 from ottla.broker.broker import Broker
@@ -17,9 +17,13 @@ from ottla.system.addresses import IPV4_LOOPBACK
 from ottla.testing.addresses import client_address, client_listener
 from ottla.testing.clock_skew import ClockSkew, ReadTime
 from ottla.testing.config import check_secure, parse_config, with_fixed_ports
+from ottla.testing.consumer_log import ConsumerLog
 from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.disk import ScratchDisk
+from ottla.testing.faults.disturbances import Disturbances
 from ottla.testing.faults.fault import Fault
+from ottla.testing.kept_connections import KeptConnections
+from ottla.testing.last_subscriptions import LastSubscriptions
 from ottla.testing.loop_thread import BrokerThread
 from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.options import Options
@@ -47,6 +51,10 @@ class BrokerHost:
         self.clock = OffsetClock()
         self.error_log = ErrorLog()
         self.disk_faults: list[Fault] = []
+        self.registry_faults: list[Fault] = []
+        self.disturbances = Disturbances()
+        self.consumer_log = ConsumerLog()
+        self.last_subscriptions = LastSubscriptions()
         self.warning_log = WarningLog()
         self.topology = NodeTopology(options.brokers)
         self.request_log = RequestLog(self.topology.node_of)
@@ -66,6 +74,7 @@ class BrokerHost:
         self._interceptors: list[Interceptor] = [] if self._cap is None else [self._cap]
         self._timestamp_shift = TimestampShift(self.clock)
         self._reserved_ports = ReservedPorts()
+        self._kept_connections = KeptConnections()
         self._run: _Run | None = None
 
     @property
@@ -110,7 +119,9 @@ class BrokerHost:
             server.localhost_listener = for_clients.name
         server.timers.stalls.is_logged = False
         server.admission.attach(self.error_log, first=True, fast_path=False)
+        server.admission.attach(self.consumer_log, first=True)
         if self._serves_test:
+            server.admission.attach(self.last_subscriptions)
             server.admission.attach(self.clock_skew)
             server.admission.attach(self.positions, first=True)
             server.admission.attach(self.request_log, first=True)
@@ -135,6 +146,7 @@ class BrokerHost:
             for node_id in self.topology.node_ids
         }
         self.directory = config.log_dirs[0]
+        await self._kept_connections.give_to(server.listeners)
         return server
 
     def stop(self, *, crash: bool) -> None:
@@ -150,11 +162,21 @@ class BrokerHost:
             self._next_producer_id = max(self._next_producer_id, run.server.broker.image.next_producer_id)
             self._reserved_ports.reserve(run.server.listeners)
 
+    @contextmanager
+    def keeping_connections(self) -> Iterator[None]:
+        """Let the server that starts in this block take over the idle connections of the one that runs now."""
+        with self.lock, closing(self._kept_connections):
+            if (run := self._run) is not None:
+                self.call(lambda _: self._kept_connections.take_from(run.server.listeners))
+            yield
+
     def release_ports(self) -> None:
         """Give up the ports of a stopped server."""
         self._reserved_ports.release()
         self._listeners = []
         self.positions.clear()
+        self.consumer_log.clear()
+        self.last_subscriptions.clear()
         self.topology.ports.clear()
         self.topology.reset()
 
@@ -165,6 +187,9 @@ class BrokerHost:
         self.error_log.clear()
         self.request_log.clear()
         self.positions.clear()
+        self.consumer_log.clear()
+        self.last_subscriptions.clear()
+        self.disturbances.arm(self.disturbances.armed)
         self.warning_log.lines.clear()
         self.topology.reset()
 

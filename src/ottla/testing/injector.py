@@ -13,12 +13,15 @@ lazy from ottla.testing.service import BrokerService
 class _RemoteFault(Fault):
     """Stands for a fault in the broker's process, which has all its state."""
 
-    def __init__(self, service: BrokerService, number: int) -> None:
+    def __init__(self, service: BrokerService, number: int, unread: set[int]) -> None:
         self._service = service
         self._number = number
+        self._unread = unread
+        unread.add(number)
 
     @property
     def hits(self) -> int:
+        self._unread.discard(self._number)
         return self._service.fault(self._number).hits
 
     @hits.setter
@@ -43,9 +46,10 @@ class FaultInjector:
     Faults survive restarts. If several would fail the same request or partition, the oldest active one does.
     """
 
-    def __init__(self, host: Any) -> None:
+    def __init__(self, host: Any, unread: Any) -> None:
         self._service: BrokerService = host  # the check of an annotation would import the broker
         self._handles: dict[int, Fault] = {}
+        self._unread: set[int] = unread  # `Participant.unread_faults`, which the check of an annotation would copy
 
     def __iter__(self) -> Iterator[Fault]:
         return map(self._handle, self._service.fault_numbers())
@@ -63,6 +67,8 @@ class FaultInjector:
         times: PositiveInt | None = None,
     ) -> Fault:
         """Respond with an error. The failed part of the request has no effect.
+
+        The exception is NOT_ENOUGH_REPLICAS_AFTER_APPEND for Produce, with which the batch is stored, as in Kafka.
 
         Args:
             api: Kafka's name for the API, such as `"Produce"`.
@@ -224,6 +230,14 @@ class FaultInjector:
         """
         return self._handle(self._service.fill_disk(Fault("full disk")))
 
+    def registry_down(self) -> Fault:
+        """Have the schema registry answer every request with the status 503.
+
+        Returns:
+            The fault. Removing it ends the outage.
+        """
+        return self._handle(self._service.take_registry_down(Fault("registry down")))
+
     def expel_member(self, group: str, member_id: str | None = None, *, client_id: str | None = None) -> list[str]:
         """Remove members from a group as if their sessions had expired; by default all of them.
 
@@ -264,4 +278,6 @@ class FaultInjector:
         return self._handle(self._service.add_fault(fault, effect, requests))
 
     def _handle(self, number: int) -> Fault:
-        return self._handles.setdefault(number, _RemoteFault(self._service, number))
+        if number not in self._handles:
+            self._handles[number] = _RemoteFault(self._service, number, self._unread)
+        return self._handles[number]

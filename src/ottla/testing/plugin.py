@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 __all__ = ["ottla_broker", "ottla_session_broker"]
 
-_MARKER = "ottla(settings, secure=False, brokers=1, kafka_version=None, max_versions=None)"
-_OPTIONS = ("settings", "secure", "brokers", "kafka_version", "max_versions")
+_MARKER = "ottla(settings, secure=False, brokers=1, kafka_version=None, max_versions=None, disturb=...)"
+_OPTIONS = ("settings", "secure", "brokers", "kafka_version", "max_versions", "disturb")
 _BROKERS: WeakKeyDictionary[pytest.Item, list[EmbeddedBroker]] = WeakKeyDictionary()
 _PYFAKEFS_FIXTURES = ("fs", "fs_class", "fs_module", "fs_session")
 _INI_OPTIONS = (
@@ -71,6 +71,11 @@ def _stop_rewriting_ottla(manager: pytest.PytestPluginManager) -> None:
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     _stop_rewriting_ottla(pluginmanager)  # in the first hook that pytest calls
+    parser.getgroup("ottla").addoption(
+        "--ottla-disturb",
+        metavar="NAME[,...]",
+        help="Make Ottla's test brokers repeat records, to find delivery bugs: all, lost-ack or lost-commit.",
+    )
     parser.addini("ottla_settings", "Settings of Ottla's test brokers, one KEY=VALUE per line.", type="linelist")
     parser.addini("ottla_secure", "Whether Ottla's test brokers require TLS and SASL.", type="bool", default=False)
     checks_toml_types = getattr(pytest, "version_tuple", ())[:1] >= (9,)
@@ -105,6 +110,10 @@ def pytest_configure(config: pytest.Config) -> None:
     _export_broker(config)  # if a conftest.py has loaded this plugin
     config.addinivalue_line("markers", f"{_MARKER}: configure the ottla_broker fixture.")
     config.pluginmanager.register(_UnknownIniOptions(_UNKNOWN_INI_OPTIONS.setdefault(config, [])))
+    if config.getoption("ottla_disturb"):
+        from ottla.testing.disturbed_run import DisturbedRun
+
+        config.pluginmanager.register(DisturbedRun(config))
 
 
 def _export_broker(config: pytest.Config) -> None:
@@ -229,6 +238,7 @@ def _new_broker(config: pytest.Config, markers: list[pytest.Mark]) -> EmbeddedBr
         options |= marker.kwargs
         for mapping in [*marker.args, options.pop("settings", {})]:
             settings.update(mapping)
+    options.pop("disturb", None)  # `_begin_test` has chosen it for all brokers
     return EmbeddedBroker(settings, **options)
 
 
@@ -303,8 +313,34 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
             if marker.name in (*__all__, *_INI_OPTIONS) and not _is_registered(item.config, marker.name):
                 pytest.fail(f"unknown marker {marker.name!r}; did you mean {_MARKER}?", pytrace=False)
     is_shared = "ottla_session_broker" in fixtures or item.config in _EXPORTED
-    if is_shared and "ottla_broker" not in fixtures and item.get_closest_marker("ottla"):
+    markers = list(item.iter_markers("ottla"))
+    configures = any(marker.args or marker.kwargs.keys() - {"disturb"} for marker in markers)
+    if is_shared and "ottla_broker" not in fixtures and configures:
         pytest.fail("a marker cannot configure the shared ottla_session_broker; use the ini file", pytrace=False)
+    _begin_test(item.config, markers)
+
+
+def _begin_test(config: pytest.Config, markers: list[pytest.Mark]) -> None:
+    """Arm the disturbances that the closest marker or the option chooses."""
+    choices = [marker.kwargs["disturb"] for marker in markers if "disturb" in marker.kwargs]
+    choice = choices[0] if choices else config.getoption("ottla_disturb")
+    if not choice and "ottla.testing.suite" not in sys.modules:  # there is no broker, and none would be disturbed
+        return
+    from ottla.testing.disturbance_names import parse_disturbances
+    from ottla.testing.suite import SUITE
+
+    try:
+        names = parse_disturbances(choice)
+    except ValueError as error:
+        raise pytest.fail.Exception(f"invalid marker: {error}", pytrace=False) from None
+    SUITE.begin_test(names)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_teardown() -> Generator[None, Any]:
+    yield  # the fixtures may still read a fault's hits, or close a consumer that commits
+    if (suite := sys.modules.get("ottla.testing.suite")) is not None:
+        suite.SUITE.end_test()
 
 
 def pytest_runtest_logfinish() -> None:
@@ -318,14 +354,29 @@ def _is_registered(config: pytest.Config, marker: str) -> bool:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
+def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Generator[None, Any]:
     """Add the state of a failed test's brokers to its report, including those from the user's own fixtures."""
-    report = (yield).get_result()
-    if report.failed and report.when != "teardown" and "ottla.testing.embedded" in sys.modules:
-        from ottla.testing.embedded import EmbeddedBroker
+    if call.when == "teardown" or "ottla.testing.embedded" not in sys.modules:
+        yield
+        return
+    from ottla.testing.waiting import take_reports
 
-        values = [*_BROKERS.get(item, []), *getattr(item, "funcargs", {}).values()]
-        if item.config in _EXPORTED:
-            values.append(_EXPORTED[item.config].broker)
-        for broker in dict.fromkeys(value for value in values if issubclass(type(value), EmbeddedBroker)):
-            report.sections.append(("Ottla broker", broker.report()))
+    reports = take_reports(None if call.excinfo is None else call.excinfo.value)  # before pytest formats the error
+    report = (yield).get_result()
+    if report.failed:
+        for broker in _brokers_of(item):
+            if id(broker) not in reports:
+                reports[id(broker)] = broker.report()
+        report.sections += [("Ottla broker", text) for text in reports.values()]
+
+
+def _brokers_of(item: pytest.Item) -> list[EmbeddedBroker]:
+    """Return the brokers of a test's fixtures, and any other that has met a disturbance during the test."""
+    from ottla.testing.embedded import EmbeddedBroker
+    from ottla.testing.suite import SUITE
+
+    values = [*_BROKERS.get(item, []), *getattr(item, "funcargs", {}).values()]
+    if item.config in _EXPORTED:
+        values.append(_EXPORTED[item.config].broker)
+    values += [broker for broker, participant in list(SUITE.participants.items()) if participant.is_disturbed()]
+    return [value for value in values if issubclass(type(value), EmbeddedBroker)]

@@ -6,8 +6,10 @@ from collections.abc import Callable
 from contextlib import aclosing, closing
 from dataclasses import replace
 from functools import partial
+from http import HTTPStatus
 from typing import Final
 
+from starlette.responses import JSONResponse
 from starlette.types import Receive, Scope, Send
 
 from ottla.broker.broker import Broker
@@ -28,6 +30,7 @@ from ottla.web.own_broker import login_listener
 
 ALLOWED_HOSTS: Final = ("host.docker.internal", "host.containers.internal")
 
+_OUTAGE: Final = {"error_code": 503, "message": "The registry is down, because the test has called registry_down()"}
 _CLIENT: Final = replace(CLIENT_DEFAULTS, connection=replace(CLIENT_DEFAULTS.connection, client_id=REGISTRY_CLIENT_ID))
 
 
@@ -73,7 +76,12 @@ class RegistryHost:
         return asyncio.create_task(follow(self._registry))
 
     async def _respond(self, scope: Scope, receive: Receive, send: Send) -> None:
-        await self._registry(scope, receive, send)
+        fault = next((fault for fault in self._host.registry_faults.copy() if fault.is_active), None)
+        if fault is None:
+            await self._registry(scope, receive, send)
+        else:
+            fault.hits += 1
+            await JSONResponse(_OUTAGE, HTTPStatus.SERVICE_UNAVAILABLE)(scope, receive, send)
 
     async def _run[T](self, generation: int, steps: Callable[[Broker], Steps[T]]) -> T:
         def run() -> T:

@@ -1,17 +1,19 @@
 """What a test broker reports after a failed test, or after a failed command of `ottla run`."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.errors import KafkaError
-from ottla.testing.coordinators import describe_group
+from ottla.testing.consumer_report import describe_consumers
 from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.fault import Fault
 from ottla.testing.host import BrokerHost
+from ottla.testing.lag import describe_group
 from ottla.testing.topics import describe_topic, user_topics
 
-MAX_LINES: Final = 30
+MAX_ITEMS: Final = 30
 AT_ONCE_HINT: Final = (
     "Hint: a topic was created on first use and, as on Kafka, reported as unknown in that first response. "
     "If your client does not ask again, set ottla.auto.create.topics.at.once=true."
@@ -22,20 +24,34 @@ def format_report(host: BrokerHost, faults: Iterable[Fault]) -> str:
     """Describe the broker's state, its errors and its warnings."""
     state = {
         "Topics": _query(host, lambda broker: [describe_topic(broker, name) for name in user_topics(broker)]),
-        "Groups": _query(host, lambda broker: [describe_group(broker, group) for group in broker.groups.groups()]),
+        "Groups": _query(host, partial(_describe_groups, host)),
+        "Consumers": _query(host, partial(describe_consumers, host.consumer_log)),
         "Faults": [repr(fault) for fault in faults],
     }
     if host.topology.stopped:
         state["Stopped nodes"] = [str(node_id) for node_id in sorted(host.topology.stopped)]
     lines = [f"Clock: advanced by {host.clock.offset_seconds:g} s"] if host.clock.offset_seconds else []
+    if host.disturbances.armed:
+        lines += _format_sections({"Disturbances": host.disturbances.describe()})
     lines += _format_sections(state)
-    lines += describe_errors(host.error_log) or ["Last error responses: none"]
+    lines += _describe_errors(host.error_log) or ["Last error responses: none"]
     if warnings := list(host.warning_log.lines):
         lines += _format_sections({"Last warnings in the broker's log": warnings})
     return "\n".join(lines)
 
 
-def describe_errors(log: ErrorLog) -> list[str]:
+def describe_clients(host: BrokerHost) -> list[str]:
+    """Return the lines about consumers and errors; none if there were neither."""
+    consumers = _query(host, partial(describe_consumers, host.consumer_log))
+    lines = list(_format_sections({"Consumers": consumers})) if consumers else []
+    return lines + _describe_errors(host.error_log)
+
+
+def _describe_groups(host: BrokerHost, broker: Broker) -> list[str]:
+    return [describe_group(host.last_subscriptions, group, broker) for group in broker.groups.groups()]
+
+
+def _describe_errors(log: ErrorLog) -> list[str]:
     """Return the lines that say what the broker has refused its clients; none if it has refused nothing."""
     sections = {
         "Refused logins": log.refused_logins.lines(),
@@ -51,9 +67,9 @@ def describe_errors(log: ErrorLog) -> list[str]:
 def _format_sections(sections: Mapping[str, Sequence[str]]) -> Iterator[str]:
     for title, items in sections.items():
         yield f"{title}:" if items else f"{title}: none"
-        yield from (f"  {item}" for item in items[:MAX_LINES])
-        if len(items) > MAX_LINES:
-            yield f"  and {len(items) - MAX_LINES} more"
+        yield from (f"  {line}" for item in items[:MAX_ITEMS] for line in item.split("\n"))
+        if len(items) > MAX_ITEMS:
+            yield f"  and {len(items) - MAX_ITEMS} more"
 
 
 def _query(host: BrokerHost, describe: Callable[[Broker], list[str]]) -> list[str]:

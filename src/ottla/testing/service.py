@@ -24,11 +24,12 @@ from ottla.testing.faults.fault import Effect, Fault, RequestFilter
 from ottla.testing.faults.requests import RequestFaults, Rule
 from ottla.testing.faults.targets import Selector
 from ottla.testing.host import BrokerHost
+from ottla.testing.lag import lag
 from ottla.testing.nodes.topology import CoordinatorKey
 from ottla.testing.options import Location, Login, Options
 from ottla.testing.process.surroundings import Surroundings
 from ottla.testing.received import ReceivedRequest
-from ottla.testing.report import describe_errors, format_report
+from ottla.testing.report import describe_clients, format_report
 from ottla.testing.settings import DEFAULT_SETTINGS
 from ottla.testing.snapshot import Files, read_files, replace_files
 lazy from ottla.security.development import create_setup
@@ -141,13 +142,14 @@ class BrokerService:
     def restore(self, files: Files, advanced_seconds: float, skews_ms: Mapping[TopicPartition, int]) -> None:
         with self._host.lock:
             directory = self._temporary_data()
-            self.stop(crash=True)
-            replace_files(directory, files)
-            self._host.reset(advanced_seconds, skews_ms)
-            self.clear_faults()
-            if self._registry is not None:
-                self._registry.reset()
-            self._host.start(self._properties)
+            with self._host.keeping_connections():
+                self.stop(crash=True)
+                replace_files(directory, files)
+                self._host.reset(advanced_seconds, skews_ms)
+                self.clear_faults()
+                if self._registry is not None:
+                    self._registry.reset()
+                self._host.start(self._properties)
 
     def _temporary_data(self) -> Path:
         if not self._owns_data:
@@ -188,14 +190,14 @@ class BrokerService:
         return self._host.call(lambda broker: topics.read_topic(broker, topic, partition, uncommitted=uncommitted))
 
     def lag(self, group: str, topic: str | None) -> dict[TopicPartition, int]:
-        return self._host.call(lambda broker: coordinators.lag(broker, group, topic))
+        return self._host.call(partial(lag, self._host.last_subscriptions, group, topic))
 
     def report(self) -> str:
         return format_report(self._host, self._listed_faults())
 
-    def describe_errors(self) -> list[str]:
-        """Return the part of the report that says what the broker has refused its clients."""
-        return describe_errors(self._host.error_log)
+    def describe_clients(self) -> list[str]:
+        """Return the part of the report that says what consumers have done, and what the broker has refused."""
+        return describe_clients(self._host)
 
     def check_records(self, topic: str, count: int, partition: int | None) -> list[ConsumerRecord]:
         return conditions.check(self._host, lambda broker: conditions.has_records(broker, topic, count, partition))
@@ -205,7 +207,7 @@ class BrokerService:
         return conditions.check(self._host, is_stable)
 
     def check_no_lag(self, group: str, topic: str | None) -> None:
-        conditions.check(self._host, lambda broker: conditions.has_no_lag(broker, group, topic))
+        conditions.check(self._host, partial(conditions.has_no_lag, self._host.last_subscriptions, group, topic))
 
     # -- requests --
 
@@ -241,6 +243,19 @@ class BrokerService:
     def start_node(self, node_id: int) -> None:
         self._host.change_nodes(lambda nodes: nodes.start(node_id))
 
+    # -- disturbances --
+
+    def disturb(self, names: frozenset[str]) -> None:
+        """Let these disturbances happen, even where they have happened before."""
+        self._host.disturbances.arm(names)
+        self._host.intercept(self._host.disturbances)
+
+    def describe_disturbances(self) -> list[str]:
+        return self._host.disturbances.describe()
+
+    def count_disturbances(self) -> int:
+        return self._host.disturbances.count
+
     # -- faults, which are identified by number --
 
     def add_fault(self, fault: Fault, effect: Effect, requests: RequestFilter) -> int:
@@ -261,6 +276,11 @@ class BrokerService:
     def fill_disk(self, fault: Fault) -> int:
         with self._host.lock:
             self._host.disk_faults.append(fault)
+            return self._register(fault)
+
+    def take_registry_down(self, fault: Fault) -> int:
+        with self._host.lock:
+            self._host.registry_faults.append(fault)
             return self._register(fault)
 
     def _register(self, fault: Fault) -> int:
@@ -285,9 +305,11 @@ class BrokerService:
             fault.remove()
         self._request_faults.rules = []
         self._host.disk_faults.clear()
+        self._host.registry_faults.clear()
 
     def _listed_faults(self) -> list[Fault]:
-        return [*(rule.fault for rule in self._request_faults.rules), *self._host.disk_faults]
+        on_requests = [rule.fault for rule in self._request_faults.rules]
+        return [*on_requests, *self._host.disk_faults, *self._host.registry_faults]
 
     def expel_member(self, group: str, member_id: str | None, client_id: str | None) -> list[str]:
         return self._host.run(lambda broker: coordinators.expel(broker, group, member_id, client_id))

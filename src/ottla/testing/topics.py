@@ -7,7 +7,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import USE_DEFAULT, TopicSpec
 from ottla.broker.metadata.image import PartitionImage
 from ottla.broker.metadata.topic_names import check_not_internal
-from ottla.broker.partition import Partition
+from ottla.broker.partition import Partition, PartitionRead
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import wait_for
 from ottla.broker.topics import Topic
@@ -16,9 +16,10 @@ from ottla.client.consumer.records import ConsumerRecord
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import NO_TIMESTAMP_MS, IsolationLevel
+from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.hashing import partition_for_key
-from ottla.records.reading import decode
+from ottla.records.reading import decode, split_readable
 from ottla.records.record import Record
 from ottla.testing.clock_skew import ClockSkew
 from ottla.testing.config import unknown_settings
@@ -102,12 +103,8 @@ def read_partition(partition: Partition, offset: int, isolation: IsolationLevel)
     offset = max(offset, offsets.log_start_offset)
     while offset < offsets.high_watermark:
         read = partition.read(offset, READ_BYTES, isolation, at_least_one_batch=True)
-        try:
-            data = b"".join(span if isinstance(span, bytes | memoryview) else span.read() for span in read.spans)
-        finally:
-            read.release()
         decoded = decode(
-            data,
+            _take_bytes(read),
             offset,
             offsets.high_watermark,
             isolation_level=isolation,
@@ -122,14 +119,33 @@ def read_partition(partition: Partition, offset: int, isolation: IsolationLevel)
         offset = decoded.next_fetch_offset
 
 
+def read_batches(partition: Partition, offset: int, max_bytes: int = READ_BYTES) -> list[RecordBatch]:
+    """Return the whole batches that one fetch from `offset` would get, including those of open transactions."""
+    read = partition.read(offset, max_bytes, IsolationLevel.READ_UNCOMMITTED, at_least_one_batch=True)
+    batches, _ = split_readable(_take_bytes(read), with_legacy=False)
+    return [batch for batch in batches if isinstance(batch, RecordBatch)]
+
+
+def _take_bytes(read: PartitionRead) -> bytes:
+    try:
+        return b"".join(span if isinstance(span, bytes | memoryview) else span.read() for span in read.spans)
+    finally:
+        read.release()
+
+
+def describe_offsets(partition: Partition) -> str:
+    offsets = partition.offsets()
+    text = f"{offsets.log_start_offset}..{offsets.high_watermark}"
+    if offsets.last_stable_offset < offsets.high_watermark:
+        text += f" (open transaction from {offsets.last_stable_offset})"
+    return text
+
+
 def describe_topic(broker: Broker, name: str) -> str:
     """Return one line with each partition's offsets."""
     ranges = []
     for partition in get_partitions(broker, name):
-        offsets = partition.offsets()
-        text = f"{offsets.log_start_offset}..{offsets.high_watermark}"
-        if offsets.last_stable_offset < offsets.high_watermark:
-            text += f" (open transaction from {offsets.last_stable_offset})"
+        text = describe_offsets(partition)
         if broker.image.is_clustered:
             text += f" on node {describe_partition(broker, *partition.topic_partition).leader}"
         ranges.append(text)

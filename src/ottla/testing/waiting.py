@@ -6,7 +6,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from importlib import import_module
-from typing import Final
+from typing import Final, Protocol
 lazy import asyncio
 
 from ottla.clock import real_monotonic
@@ -16,7 +16,40 @@ POLL_SECONDS: Final = 0.005
 
 
 class WaitTimeout(TimeoutError):
-    """A `wait_for_*` call timed out. The message says what was expected and what was seen instead."""
+    """A `wait_for_*` call timed out. The message says what was expected and what was seen instead.
+
+    Its cause has the broker's report at that moment. pytest shows the report in a section of its own.
+    """
+
+
+class Reporting(Protocol):
+    def report(self) -> str: ...
+
+
+class BrokerReport(Exception):
+    """Puts a report into the traceback of a failed wait. By the end of the test, its clients have been closed."""
+
+    def __init__(self, report: str, broker_id: int = 0) -> None:
+        super().__init__(report)
+        self.broker_id = broker_id
+
+
+def take_reports(error: BaseException | None) -> dict[int, str]:
+    """Remove the reports from the failed waits that have led to an error, and return them by their broker's `id`."""
+    reports: dict[int, str] = {}
+    pending, seen = [error], set()
+    while pending:
+        error = pending.pop()
+        if error is None or id(error) in seen:
+            continue
+        seen.add(id(error))
+        if isinstance(cause := error.__cause__, BrokerReport):
+            reports[cause.broker_id] = str(cause)
+            error.__cause__ = None
+        pending += [error.__cause__, error.__context__]
+        if isinstance(error, BaseExceptionGroup):
+            pending += error.exceptions
+    return reports
 
 
 class NotYet(Exception):
@@ -32,7 +65,8 @@ class Wait[T]:
 
     _result: T
 
-    def __init__(self, expected: str, check: Callable[[], T], timeout: float) -> None:
+    def __init__(self, broker: Reporting, expected: str, check: Callable[[], T], timeout: float) -> None:
+        self._broker = broker
         self._expected = expected
         self._check = check
         self._timeout = timeout
@@ -64,7 +98,7 @@ class Wait[T]:
             except NotYet as seen:
                 if started >= deadline:
                     message = f"expected {self._expected} within {self._timeout:g} s, but saw {seen}{hint}"
-                    raise WaitTimeout(message) from None
+                    raise WaitTimeout(message) from BrokerReport(self._broker.report(), id(self._broker))
             yield max(POLL_SECONDS, real_monotonic() - started)  # an expensive check leaves the broker half its time
 
 

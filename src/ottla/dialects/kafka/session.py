@@ -296,6 +296,11 @@ class KafkaSession:
         self._context.broker.on_disconnect(self._context)
         self._admission.on_disconnect(self._context)
 
+    def is_replaceable(self) -> bool:
+        """Whether a new session could take over the socket, because this one has no login and no request under way."""
+        has_request = self._queue.in_flight > 0 or self._reader.pending_bytes > 0 or self._parked_frame is not None
+        return self._context.authenticator is None and not (has_request or self._output or self._must_wait())
+
     # -- taking turns: when the next request may start ------------------------------------------------------------
 
     def _must_wait(self) -> bool:

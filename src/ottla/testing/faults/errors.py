@@ -23,11 +23,14 @@ from ottla.errors import (
     InvalidFetchSessionEpoch,
     KafkaError,
     LeaderNotAvailable,
+    NotEnoughReplicasAfterAppend,
     RebootstrapRequired,
 )
+from ottla.model import TopicPartition
 from ottla.protocol.codec import decode, encode
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseTopic
+from ottla.protocol.messages.produce import PartitionProduceResponse, ProduceRequest, ProduceResponse
 from ottla.protocol.schema import Message
 from ottla.testing.faults.patches import Patch
 from ottla.testing.faults.targets import (
@@ -65,6 +68,8 @@ def inject(exchange: Exchange, request: Message, selector: Selector, error: Kafk
             return partial(_fail_metadata, version, selector, error)
         request.max_wait_ms = 0
         return partial(fail_reads, broker, version, selector.matches, error)
+    if isinstance(request, ProduceRequest) and isinstance(error, NotEnoughReplicasAfterAppend):
+        return partial(_fail_after_append, broker, selector, error)
     if selector == EVERYTHING or not SERVED_APIS[exchange.header.api_key].is_divisible:
         return error_response(request, version, error)
     return fail_part(exchange, request, selector.matches, error)
@@ -78,6 +83,22 @@ def fail_part(exchange: Exchange, request: Message, matches: Matches, error: Kaf
         exchange.closes_connection = True
         return None
     return partial(_merge, broker, error_response(selected, version, error))
+
+
+def stored_batches(response: ProduceResponse, broker: Broker) -> list[tuple[TopicPartition, PartitionProduceResponse]]:
+    """Return the partitions that have stored their batch, each with its part of the response."""
+    return [
+        (TopicPartition(topic_of(topic, broker) or "", result.index), result)
+        for topic in response.responses
+        for result in topic.partition_responses
+        if not result.error_code
+    ]
+
+
+def _fail_after_append(broker: Broker, selector: Selector, error: KafkaError, response: ProduceResponse) -> None:
+    for partition, result in stored_batches(response, broker):
+        if selector.matches(*partition):
+            result.error_code = error.code
 
 
 def metadata_topics(response: MetadataResponse, version: int) -> list[MetadataResponseTopic]:

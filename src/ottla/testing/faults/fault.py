@@ -36,7 +36,8 @@ class Fault:
     """A fault created by a `FaultInjector`. As a context manager, it is removed at the end of the block.
 
     Attributes:
-        hits: The number of requests or disk writes that it has affected.
+        hits: The number of requests or disk writes that it has affected. If that is 0 at the end of a test that has
+            not read it, the test gets a `UserWarning`.
     """
 
     def __init__(self, description: str, times: int | None = None) -> None:

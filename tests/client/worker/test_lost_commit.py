@@ -1,0 +1,61 @@
+"""A read with `until_end` joins its group again and finishes, if the group removes it at its commit."""
+
+import pytest
+
+from ottla.client import GroupSettings, NewRecord, ProducerSettings, sync
+from ottla.client.consumer.poller import LAST_COMMIT_ATTEMPTS
+from ottla.errors import UnknownMemberId
+
+pytestmark = pytest.mark.ottla(disturb="lost-commit")
+BOTH_PROTOCOLS = pytest.mark.parametrize("protocol", ["classic", "consumer"])
+
+
+def member(broker, protocol="classic", **settings):
+    """Return a subscribed consumer, for which two records are waiting."""
+    for value in ("a", "b"):
+        broker.produce("t", value)
+    if protocol == "classic":
+        settings["heartbeat_interval_ms"] = 50
+    consumer = sync.Consumer(broker.address, group=GroupSettings(group_id="g", group_protocol=protocol, **settings))
+    consumer.subscribe("t")
+    return consumer
+
+
+def lag(broker):
+    return sum(broker.lag("g").values())
+
+
+@BOTH_PROTOCOLS
+def test_process_repeats_the_records_and_commits_them(ottla_broker, protocol):
+    handled = []
+    with member(ottla_broker, protocol) as consumer:
+        consumer.process(lambda record: handled.append(record.value), until_end=True)
+        assert (handled, lag(ottla_broker)) == ([b"a", b"b", b"a", b"b"], 0)
+
+
+def test_a_loop_with_auto_commit_does_the_same(ottla_broker):
+    with member(ottla_broker, enable_auto_commit=True) as consumer:
+        values = [record.value for record in consumer.records(until_end=True)]
+        assert (values, lag(ottla_broker)) == ([b"a", b"b", b"a", b"b"], 0)
+
+
+@BOTH_PROTOCOLS
+def test_transform_writes_each_output_once(ottla_broker, protocol):
+    ottla_broker.create_topic("out")
+    producer = sync.Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="s"))
+    with producer, member(ottla_broker, protocol) as consumer:
+        consumer.transform(lambda record: NewRecord("out", record.value), producer, until_end=True)
+    assert "lost-commit in group 'g'" in ottla_broker.report()
+    assert ([record.value for record in ottla_broker.wait_for_records("out", 2)], lag(ottla_broker)) == (
+        [b"a", b"b"],
+        0,
+    )
+
+
+@pytest.mark.ottla({"group.consumer.heartbeat.interval.ms": 10}, disturb="none")
+def test_a_group_that_refuses_every_commit_ends_the_read_with_its_error(ottla_broker):
+    ottla_broker.faults.error("OffsetCommit", "UNKNOWN_MEMBER_ID")
+    handled = []
+    with member(ottla_broker, "consumer") as consumer, pytest.raises(UnknownMemberId):
+        consumer.process(handled.append, until_end=True)
+    assert 2 < len(handled) <= 2 * LAST_COMMIT_ATTEMPTS
