@@ -122,8 +122,8 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
         note = f"to skip this record, stop the group's workers and run `{command}`"
         if first_unfinished < record.offset:
             note += (
-                f"; but first start the worker again until this warning is gone, "
-                f"because the command would also skip unfinished records from offset {first_unfinished} on"
+                f". But now that would also skip unfinished records from offset {first_unfinished} on, "
+                "so first run the worker again"
             )
         add_note(error, note)
 
