@@ -227,15 +227,16 @@ def test_pytest_says_if_a_run_has_met_none_and_refuses_a_mistyped_name(run_pytes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", ["docs/testing/faults.md"])
-def test_the_example_passes_until_it_is_disturbed_and_again_once_it_is_mended(run_pytest, page):
-    test = "test_the_example_passes_until_it_is_disturbed_and_again_once_it_is_mended"
-    source, command = left_to(ROOT / page, f"tests/testing/test_disturbances.py::{test}")
-    _, option = command.text.split()
-    assert "\n1 passed" in run_pytest(source.text)
-    output = run_pytest(source.text, option)
+def test_the_example_passes_until_it_is_disturbed_and_again_once_it_is_mended(run_pytest, request):
+    pages = ["docs/testing/faults.md"]
+    test = f"tests/testing/test_disturbances.py::{request.node.name}"
+    shown = {tuple(block.text for block in left_to(ROOT / page, test)) for page in pages}
+    ((source, command),) = shown  # all pages have the same example
+    _, option = command.split()
+    assert "\n1 passed" in run_pytest(source)
+    output = run_pytest(source, option)
     assert "\n1 failed" in output and "enable.idempotence=true" in output, output
-    mended = source.text.replace("Producer({", 'Producer({"enable.idempotence": True, ')
+    mended = source.replace("Producer({", 'Producer({"enable.idempotence": True, ')
     assert "\n1 passed" in run_pytest(mended, option)
 
 
