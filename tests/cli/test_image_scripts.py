@@ -64,22 +64,6 @@ def test_a_script_that_ottla_has_gets_its_arguments_unchanged(run, name, suffix)
     assert run("kafka-script", f"{name}{suffix} --create --config a=b") == (0, f"ottla {name} --create --config a=b\n")
 
 
-@pytest.mark.parametrize(
-    ("words", "command"),
-    [
-        ("--list", "topics list -b localhost:9092"),
-        ("-b k:1 --list", "topics list -b k:1"),
-        ("--list --command-config f", "topics list -b localhost:9092 --command-config f"),
-        ("--list --bootstrap-server k:1 --config f", "topics list -b k:1 --command-config f"),
-        ("--list --bootstrap-server=k:1 --config=f", "topics list -b k:1 --command-config f"),
-        ("--list --bootstrap-server=k:1", "kafka-topics --list --bootstrap-server=k:1"),
-        ("--list --topic t", "kafka-topics --list --topic t"),
-    ],
-)
-def test_released_health_checks_that_kafka_rejects_still_list_topics(run, words, command):
-    assert run("kafka-script", f"kafka-topics.sh {words}") == (0, f"ottla {command}\n")
-
-
 def test_every_other_script_fails_and_names_a_command(run):
     names = re.search(r"for name in (.*?);", (ROOT / "contrib/image/install-scripts").read_text(), re.DOTALL)[1]
     for name in set(names.split()) - {"\\", "topics", "storage", "console-producer", "acls", "configs"}:

@@ -7,10 +7,10 @@ import sys
 import pytest
 
 from ottla.cli.main import main
-from ottla.cli.serve import volumes
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
-from ottla.cli.serve.format_request import FILE_NAME, FILE_VARIABLE
+from ottla.cli.serve.settings import volumes
+from ottla.cli.serve.settings.format_request import FILE_NAME, FILE_VARIABLE
 from ottla.client import sync
 from ottla.client.config.properties import ClientProperties
 from ottla.config.values import ConfigError
@@ -89,7 +89,8 @@ def test_kafka_configs_creates_a_user_with_both_mechanisms(tmp_path, capsys, use
     [
         ("kafka-acls --list", "use ottla acls"),
         ("kafka-acls --remove --topic t", "use ottla acls"),
-        ("kafka-acls --add --authorizer-properties zookeeper.connect=z", "use ottla acls"),
+        ("kafka-acls --add --authorizer-properties zookeeper.connect=z", "with --bootstrap-server"),
+        ("kafka-acls --authorizer a.B --authorizer-properties=z --add", "with --bootstrap-server"),
         ("kafka-acls --add --topic t", "--allow-principal"),
         ("kafka-acls --add --allow-principal User:a", "at least one resource"),
         ("kafka-acls --add --allow-principal a --topic t", "such as User:alice"),
@@ -99,7 +100,7 @@ def test_kafka_configs_creates_a_user_with_both_mechanisms(tmp_path, capsys, use
         ("kafka-acls --add --allow-principal User:a --topic t --resource-pattern-type any", "not valid"),
         ("kafka-acls --add --deny-principal User:a --topic t --producer", "can't be used"),
         ("kafka-configs --describe --entity-type users", "use ottla configs"),
-        ("kafka-configs --zookeeper z --alter --user a --add-config SCRAM-SHA-256=[password=hunter2]", "use ottla"),
+        ("kafka-configs --zookeeper z --alter --user a --add-config SCRAM-SHA-256=[password=hunter2]", "--bootstrap"),
         ("kafka-configs --alter --entity-type topics --entity-name t --add-config retention.ms=1", "use ottla"),
         (
             "kafka-configs --alter --user a --add-config SCRAM-SHA-256=[password=hunter2],producer_byte_rate=1",
@@ -126,7 +127,7 @@ def storage(tmp_path, monkeypatch):
     (data := tmp_path / "data").mkdir()
     (table := tmp_path / "mountinfo").write_text(f"36 35 98:0 /volume {data} rw - ext4 /dev/sda1 rw\n")
     monkeypatch.setattr(volumes, "MOUNT_TABLE", str(table))
-    monkeypatch.setattr(volumes, "IMAGE_PATHS", [volumes.ImagePath(str(data), str(data))])
+    monkeypatch.setattr(volumes, "IMAGE_PATHS", {str(data): str(data)})
 
     def storage(words):
         (tmp_path / "ottla.format").unlink(missing_ok=True)
@@ -171,6 +172,12 @@ def test_format_uses_the_volume_that_its_properties_file_names(storage, tmp_path
     assert storage(f"format -t a --config {file}") == 0
     assert (tmp_path / "data/logs" / FILE_NAME).exists()
     assert (tmp_path / "data/logs").stat().st_mode & 0o007 == 0
+
+
+def test_format_ignores_the_directory_that_the_broker_ignores(storage, tmp_path, monkeypatch):
+    monkeypatch.setenv("KAFKA_CFG_LOG_DIR", f"{tmp_path}/data/logs")
+    assert storage("format -t a") == 0
+    assert os.listdir(tmp_path / "data") == [FILE_NAME]
 
 
 def test_format_fails_as_the_only_process_of_a_container_without_a_volume(storage, tmp_path, monkeypatch):

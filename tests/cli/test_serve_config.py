@@ -8,16 +8,16 @@ import subprocess
 import pytest
 
 from ottla._build import build_kind
-from ottla.cli.serve import volumes
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
+from ottla.cli.serve.settings import images, volumes
 from ottla.client import sync
-from ottla.config import container
+from ottla.config.broker_config import STANDARD_AUTHORIZER
 from ottla.config.declared_topics import parse_declared_topics
 from ottla.config.values import ConfigError
 from ottla.errors import ClusterAuthorizationFailed
 from tests.support.pages import ROOT
-from tests.support.process import READY, command, launched, refused, started
+from tests.support.process import OTTLA, READY, command, launched, refused, started
 
 CLUSTER_ID = "b3R0bGEtdGVzdC1jbHVzdA"
 ENTRYPOINT = re.search(r'exec ottla serve (.*) "\$@"', (ROOT / "contrib/entrypoint").read_text())[1].split()
@@ -25,9 +25,9 @@ ENTRYPOINT = re.search(r'exec ottla serve (.*) "\$@"', (ROOT / "contrib/entrypoi
 
 @pytest.fixture
 def configure(monkeypatch, tmp_path):
-    monkeypatch.setattr(container, "MOUNTED_PROPERTIES", [str(tmp_path / "mounted.properties")])
-    monkeypatch.setattr(container, "SECRETS", str(tmp_path))
-    monkeypatch.setattr(volumes, "IMAGE_PATHS", ())
+    monkeypatch.setattr(images, "MOUNTED_PROPERTIES", [str(tmp_path / "mounted.properties")])
+    monkeypatch.setattr(images, "SECRETS", str(tmp_path))
+    monkeypatch.setattr(volumes, "IMAGE_PATHS", {})
 
     def configure(*words, **environment):
         with monkeypatch.context() as patch:
@@ -108,13 +108,9 @@ def test_testcontainers_finds_its_phrases_in_the_last_line_of_stdout_once_client
 
 
 @pytest.mark.parametrize("variable", ["KAFKA_LISTENERS", "KAFKA_ADVERTISED_LISTENERS"])
-def test_a_secure_listener_never_becomes_plaintext(configure, monkeypatch, variable):
-    def reject(properties):
-        raise ConfigError(properties["listeners"])
-
-    monkeypatch.setattr("ottla.cli.serve.config.BrokerConfig.from_properties", reject)
-    with pytest.raises(ConfigError, match=r"^SASL_SSL://[^,]*:9093$"):
-        configure(*ENTRYPOINT, **{variable: "SASL_SSL://localhost:9093"})
+def test_a_secure_listener_never_becomes_plaintext(configure, variable):
+    config = configure(*ENTRYPOINT, **{variable: "SASL_SSL://localhost:9093"})
+    assert [(one.security_protocol, one.port) for one in config.listeners] == [("SASL_SSL", 9093)]
 
 
 def test_mounted_files_are_read_only_in_the_image(configure, tmp_path):
@@ -404,6 +400,16 @@ def test_zookeepers_authorizers_enforce_acls(tmp_path, name):
         pytest.raises(ClusterAuthorizationFailed),
     ):
         admin.acls.describe()
+
+
+@pytest.mark.slow
+def test_bitnamis_empty_authorizer_does_not_waive_stored_acls(tmp_path):
+    with started(tmp_path, f"authorizer.class.name={STANDARD_AUTHORIZER}", "super.users=User:ANONYMOUS") as broker:
+        subprocess.run([*OTTLA, "acls", "add", "ann", "read", "--topic", "t", "-b", broker.address], check=True)
+    code, message = refused(
+        command(tmp_path), {"KAFKA_CFG_SUPER_USERS": "User:a", "KAFKA_CFG_AUTHORIZER_CLASS_NAME": ""}
+    )
+    assert (code, "the data has ACLs" in message) == (1, True)
 
 
 def test_a_broker_without_a_console_says_how_to_get_one(tmp_path):

@@ -2,11 +2,10 @@
 
 import pytest
 
-from ottla.cli.serve import volumes
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
+from ottla.cli.serve.settings import bitnami, volumes
 from ottla.client.errors import KafkaError
-from ottla.config import bitnami
 from ottla.config.values import ConfigError
 from ottla.errors import SaslAuthenticationFailed
 from ottla.security.tls.certificates import issue_certificate
@@ -32,7 +31,7 @@ def mounted(monkeypatch, tmp_path):
 
 @pytest.fixture
 def configure(monkeypatch, tmp_path, mounted):
-    monkeypatch.setattr(volumes, "IMAGE_PATHS", ())
+    monkeypatch.setattr(volumes, "IMAGE_PATHS", {})
 
     def configure(variables, *words):
         with monkeypatch.context() as patch:

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from ottla.cli.serve import volumes
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
+from ottla.cli.serve.settings import volumes
 from ottla.config.values import ConfigError
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the image runs on Linux")
@@ -27,9 +27,7 @@ class Container:
         self.root = str(root)
         self.unwritable = set()
         self._table = root / "mountinfo"
-        paths = [
-            path._replace(log_dir=self.root + path.log_dir, top=self.root + path.top) for path in volumes.IMAGE_PATHS
-        ]
+        paths = {self.root + log_dir: self.root + top for log_dir, top in volumes.IMAGE_PATHS.items()}
         monkeypatch.setattr(volumes, "IMAGE_PATHS", paths)
         monkeypatch.setattr(volumes, "MOUNT_TABLE", str(self._table))
         monkeypatch.setattr(os, "access", lambda path, _: path.removeprefix(self.root) not in self.unwritable)

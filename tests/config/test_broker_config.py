@@ -2,7 +2,8 @@
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig, ConfigError, environment_properties, parse_overrides
+from ottla.config.broker_config import BrokerConfig, ConfigError, parse_overrides
+from ottla.config.environment import environment_properties
 from ottla.config.listeners import Listener
 
 

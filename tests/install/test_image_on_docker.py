@@ -186,6 +186,14 @@ def test_a_client_can_use_the_broker_of_a_compose_file(docker, name):
     compose(docker, name, "up --wait", "run check")
 
 
+def test_all_refusals_are_logged_at_the_first_start(docker):
+    prepare = "echo version=0 > /var/lib/kafka/data/meta.properties"
+    docker.shell(f"docker run --rm --volume data:/var/lib/kafka/data {IMAGE} sh -c '{prepare}'")
+    refused = docker.attempt(f"docker run --volume data:/var/lib/kafka/data -e KAFKA_SUPER_USERS=User:a {IMAGE}")
+    volume, authorizer = refused.stderr.splitlines()
+    assert (refused.returncode, "copy the topics" in volume, "without an authorizer" in authorizer) == (2, True, True)
+
+
 def test_an_init_service_creates_and_fills_a_topic(docker):
     assert compose(docker, "init-service", "run seed", "run check").endswith("first\n")
 

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.client.config.properties import ClientProperties
-from ottla.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig, ConfigError, environment_properties
+from ottla.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig, ConfigError
+from ottla.config.environment import environment_properties
 from ottla.config.java_classes import BUILT_IN_CLASSES
 from ottla.config.properties import read_properties
 from ottla.errors import SaslAuthenticationFailed, UnsupportedSaslMechanism

@@ -22,7 +22,6 @@ from ottla.config.broker_settings import (
     is_security_setting,
 )
 from ottla.config.effects import REFUSED, ignored_settings, is_known_setting, unknown_setting
-from ottla.config.environment import environment_properties
 from ottla.config.initial_users import INITIAL_USERS, scram_entries
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.java_classes import is_custom_class, reject_custom_class
@@ -32,12 +31,12 @@ from ottla.config.redaction import placeholder_warnings, without_value
 from ottla.config.setting import READ_ONLY
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.unexpanded import check_expanded
-from ottla.config.values import ConfigError, Value
+from ottla.config.values import ConfigError, Value, collecting
 lazy from ottla.config.declared_topics import parse_declared_topics
 lazy from ottla.config.providers import resolve_placeholders
 lazy from ottla.system.extras import install_advice
 
-__all__ = ["BrokerConfig", "ConfigError", "environment_properties", "is_known_setting", "parse_overrides"]
+__all__ = ["BrokerConfig", "ConfigError", "is_known_setting", "parse_overrides"]
 
 STANDARD_AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 ZOOKEEPER_AUTHORIZERS: Final = ("kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer")
@@ -116,23 +115,43 @@ class BrokerConfig:
     @classmethod
     def from_properties(cls, properties: Mapping[str, str]) -> BrokerConfig:
         """Validate Kafka or Jafka properties. Raises `ConfigError` with one line that names the setting."""
+        config, errors = cls.examine(properties)
+        if errors:
+            raise errors[0]
+        return config
+
+    @classmethod
+    def examine(cls, properties: Mapping[str, str]) -> tuple[BrokerConfig, list[ConfigError]]:
+        """Return the valid part of the properties, and their errors. Raises `ConfigError` if none can be read."""
         if is_jafka(properties):
             properties = from_jafka(properties)
         if properties.get("config.providers"):
             properties = resolve_placeholders(properties)
-        _reject_unsupported(properties)
-        raw = _with_one_node_id(properties)
-        values = {
-            name: setting.parse(text) for name, text in raw.items() if (setting := broker_setting(name)) is not None
-        }
+        errors = [
+            ConfigError(f"{name}: {reason}; ignoring the setting would be less safe, so remove it to start")
+            for name, reason in REFUSED.items()
+            if properties.get(name, "").strip()
+        ]
+        raw, values = dict(properties), {}
+        with collecting(errors):
+            raw = _with_one_node_id(properties)
+        for name, text in raw.items():
+            if (setting := broker_setting(name)) is not None:
+                with collecting(errors):
+                    values[name] = setting.parse(text)
         warnings = list(dict.fromkeys(unknown_setting(name) for name in properties if not is_known_setting(name)))
         config = cls(raw, values, warnings)
-        config._parse_listeners()
-        config._check_custom_classes()
+        with collecting(errors):
+            config._parse_listeners()
         config.warn_of_ignored(ignored_settings(properties, config.listeners))
-        config._check_consistency()
+        for check in (
+            *(config._check_custom_classes, config.check_limits, config._check_authorizer, config._check_secrets),
+            *(config._check_cluster, config._check_topic_defaults, config._check_consistency),
+        ):
+            with collecting(errors):
+                check()
         warnings.extend(placeholder_warnings(raw))
-        return config
+        return config, errors
 
     def warn_of_ignored(self, names: Sequence[str]) -> None:
         """Add names to the warning that lists what has no effect. It is one line, since a Kafka file has many."""
@@ -332,11 +351,6 @@ class BrokerConfig:
     def _check_consistency(self) -> None:
         if "broker" not in self.items("process.roles"):
             raise ConfigError("process.roles: controller-only nodes are not supported; add broker")
-        self.check_limits()
-        self._check_authorizer()
-        self._check_secrets()
-        self._check_cluster()
-        self._check_topic_defaults()
         if topics := self.text("ottla.topics"):
             parse_declared_topics(topics)
         self._check_codec("offsets.topic.compression.codec")
@@ -426,9 +440,10 @@ class BrokerConfig:
         if not self.max_connections_per_ip_overrides and self.integer("max.connections.per.ip") == 0:
             raise ConfigError(f"max.connections.per.ip: 0 refuses all connections; also set {PER_IP_OVERRIDES}")
         for name in ("log.retention.ms", "log.retention.minutes", "log.retention.hours"):
-            value = self.explicit(name)
-            if isinstance(value, int) and (value == 0 or value < -1):
-                raise ConfigError(f"{name}: {value} is neither -1 (no limit) nor above 0")
+            if isinstance(value := self.explicit(name), int):
+                if value == 0 or value < -1:
+                    raise ConfigError(f"{name}: {value} is neither -1 (no limit) nor above 0")
+                break  # it overrides the coarser units, so their values do not matter
 
     def _check_topic_defaults(self) -> None:
         """Validate topic defaults with the topic's rules; Kafka has no broker-level rule for some of them."""
@@ -453,12 +468,6 @@ class BrokerConfig:
     def _check_order(self, smaller: str, larger: str) -> None:
         if self.integer(smaller) > self.integer(larger):
             raise ConfigError(f"{smaller}: {self.integer(smaller)} is above {larger} ({self.integer(larger)})")
-
-
-def _reject_unsupported(properties: Mapping[str, str]) -> None:
-    for name, reason in REFUSED.items():
-        if properties.get(name, "").strip():
-            raise ConfigError(f"{name}: {reason}; ignoring the setting would be less safe, so remove it to start")
 
 
 def _with_one_node_id(properties: Mapping[str, str]) -> dict[str, str]:

@@ -3,6 +3,8 @@
 Surrounding whitespace is ignored, numbers are decimal and must fit their type, and lists are split at commas.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import IntEnum
 from math import isinf, isnan
 from typing import Final
@@ -27,6 +29,15 @@ class ConfigError(ValueError):
 
     def __str__(self) -> str:
         return hide_private_keys(super().__str__())
+
+
+@contextmanager
+def collecting(errors: list[ConfigError]) -> Iterator[None]:
+    """If the block raises a `ConfigError`, add it to `errors`, and go on after the block."""
+    try:
+        yield
+    except ConfigError as error:
+        errors.append(error)
 
 
 class ConfigType(IntEnum):

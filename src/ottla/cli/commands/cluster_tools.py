@@ -21,7 +21,7 @@ from ottla.cli.common.output import (
     warn,
 )
 from ottla.cli.common.progress import transfer_progress
-lazy from ottla.cli.serve.config import stored_node_id
+lazy from ottla.cli.serve.settings.files import Files
 lazy from ottla.cluster.data.orphans import REPRIEVE
 lazy from ottla.cluster.database.failover import find_missing_standby
 lazy from ottla.cluster.tools import recovery, removal, store_move
@@ -111,7 +111,7 @@ async def import_(settings: Mapping[str, str], directories: tuple[str, ...], con
     """
     paths = ",".join(directories)
     properties = {name: settings[name] for name in _SOURCE_SETTINGS if name in settings}
-    config = BrokerConfig.from_properties(properties | {"log.dirs": paths, "node.id": stored_node_id(paths)})
+    config = BrokerConfig.from_properties(properties | {"log.dirs": paths, "node.id": Files().stored_node_id(paths)})
     for path in config.log_dirs:
         if not os.path.exists(os.path.join(path, META_PROPERTIES)):
             raise Refused(f"{path} is not a single broker's log directory: found no {META_PROPERTIES}")

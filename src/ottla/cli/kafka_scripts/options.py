@@ -46,6 +46,8 @@ class Options:
                 continue
             name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
             name = (long_names or {}).get(name, name)
+            if name in ("zookeeper", "authorizer", "authorizer-properties") and "bootstrap-server" in with_value:
+                raise InvalidCommandLine(f"Ottla has no ZooKeeper; replace --{name} with --bootstrap-server HOST:PORT")
             if name not in with_value and name not in flags:
                 raise UnknownOption(name if word[1] == "-" else word[1])
             given = value if equals or name not in with_value else next(remaining, None)

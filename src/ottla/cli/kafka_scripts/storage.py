@@ -1,6 +1,6 @@
 """`kafka-storage random-uuid` and `kafka-storage format`, as start scripts and init services call them.
 
-`format` only leaves a request for the broker, which `cli/serve/format_request.py` describes.
+`format` only leaves a request for the broker, which `serve/settings/format_request.py` describes.
 """
 
 import os
@@ -10,9 +10,12 @@ from typing import Final, NoReturn
 
 from ottla.cli.common.output import DONE, Refused, print_line, run_blocking, warn
 from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options, UnknownOption, Unsupported
-from ottla.cli.serve.format_request import FILE_NAME, FormatRequest, read_format_request, write_format_request
-from ottla.cli.serve.volumes import Volumes, first_log_dir, is_formatted
-from ottla.config.environment import environment_properties
+from ottla.cli.serve.command import serve_parser
+from ottla.cli.serve.settings.decision import Decision
+from ottla.cli.serve.settings.files import Files
+from ottla.cli.serve.settings.format_request import FILE_NAME, FormatRequest, read_format_request, write_format_request
+from ottla.cli.serve.settings.sources import configured_properties
+from ottla.cli.serve.settings.volumes import choose_log_dir, first_log_dir, outlasts_container, read_mount_points
 from ottla.config.initial_users import EXPECTED_ENTRIES, has_only_entries
 from ottla.config.properties import read_properties
 from ottla.model import format_uuid
@@ -62,8 +65,9 @@ def _parse_format(words: Sequence[str]) -> Options:
 
 
 def _format(options: Options, memory: str, own: str) -> None:
-    volumes = Volumes()
-    shared = next(filter(volumes.outlasts_container, _log_dirs(options, volumes, own)), None)
+    files = Files()
+    broker = Decision(serve_parser().parse_args(["--container", own]), os.environ, read_mount_points(), files)
+    shared = next((path for path in _log_dirs(options, broker) if outlasts_container(path, broker)), None)
     if shared is None and os.getpid() == 1:  # no broker can follow in this container
         raise InvalidCommandLine(
             "format needs the broker's data volume, or must run in the broker's container; "
@@ -71,11 +75,11 @@ def _format(options: Options, memory: str, own: str) -> None:
         )
     own_request = os.path.join(memory, "ottla.format")
     has_started = os.path.exists(os.path.join(memory, "ottla.started"))
-    has_data = has_started or (shared is not None and is_formatted(shared))
+    has_data = has_started or (shared is not None and files.is_formatted(shared))
     # The broker reads only the request of its own container if there is one, so that includes the volume's.
-    earlier = read_format_request(own_request)
+    earlier = read_format_request(own_request, files)
     if earlier is None and shared is not None:
-        earlier = read_format_request(os.path.join(shared, FILE_NAME))
+        earlier = read_format_request(os.path.join(shared, FILE_NAME), files)
     if (has_data or earlier is not None) and "ignore-formatted" not in options:
         raise Refused(_FORMATTED)
     request = _add_request(earlier, options)
@@ -92,13 +96,14 @@ def _format(options: Options, memory: str, own: str) -> None:
     print_line(f"The broker will format {shared or 'its data directory in this container'} when it starts.")
 
 
-def _log_dirs(options: Options, volumes: Volumes, own: str) -> Iterator[str]:
+def _log_dirs(options: Options, broker: Decision) -> Iterator[str]:
     """Yield the directory that the file of `--config` names, and the one that a broker would use in this container."""
     path = options.text("config") or ""
     from_file = first_log_dir(read_properties(path)) if os.path.exists(path) else ""  # Kafka's samples are missing
     if from_file:
         yield from_file
-    yield first_log_dir(environment_properties(os.environ)) or volumes.choose_log_dir(own)
+    properties = configured_properties(broker)
+    yield first_log_dir(properties) or choose_log_dir(properties, broker)
 
 
 def _add_request(earlier: FormatRequest | None, options: Options) -> FormatRequest:

@@ -24,12 +24,12 @@ from ottla.cli.common.log_format import JsonLogLines, StandardErrorLog, with_pri
 from ottla.cli.common.queued_output import QueuedOutput
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve.config import adopt_web_settings, parse_read_only, read_config
-from ottla.cli.serve.format_request import remove_format_request
+from ottla.cli.serve.settings.format_request import remove_format_request
+from ottla.cli.serve.settings.images import testcontainers_line
+from ottla.cli.serve.settings.volumes import close_image_directories, remove_image_directories
 from ottla.cli.serve.supervisor import Systemd, open_health_socket
-from ottla.cli.serve.volumes import close_image_directories, remove_image_directories
 from ottla.cli.serve.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
-from ottla.config.container import testcontainers_line
 from ottla.config.memory_budgets import SCALED_SETTINGS, memory_limit
 from ottla.config.redaction import hide_private_keys
 from ottla.health.installation import Installation
@@ -85,7 +85,9 @@ def main(arguments: Sequence[str]) -> int:
     except OSError as error:
         return _fail(f"cannot read {error.filename or options.properties}: {error.strerror}", EXIT_USAGE)
     except ConfigError as error:
-        return _fail(str(error), EXIT_USAGE)
+        for refusal in (str(error), *getattr(error, "__notes__", ())):
+            _fail(refusal, EXIT_USAGE)
+        return EXIT_USAGE
     sys.stdout = QueuedOutput(sys.stdout, lambda _: "")
     sys.stderr = errors = QueuedOutput(sys.stderr, partial(_describe_drop, handler))
     handler.setStream(cast(TextIO, errors))

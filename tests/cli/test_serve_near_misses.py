@@ -2,11 +2,20 @@
 
 import pytest
 
+from ottla.cli.serve.command import serve_parser
+from ottla.cli.serve.settings.decide import decide
+from ottla.cli.serve.settings.files import Files
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.near_misses import check_near_misses
-from ottla.config.sources import SettingsSource, merge_sources
 from ottla.config.values import ConfigError
 from tests.support.process import OTTLA, refused
+
+
+def decision(*words, **variables):
+    return decide(serve_parser().parse_args(words), variables, {}, Files())
+
+
+def refusals(*words, **variables):
+    return "\n".join(map(str, decision(*words, **variables).refusals))
 
 
 @pytest.mark.parametrize(
@@ -49,8 +58,9 @@ from tests.support.process import OTTLA, refused
     ],
 )
 def test_a_near_miss_of_a_protection_is_refused(name, meant):
-    with pytest.raises(ConfigError, match=f"{name} is not a broker setting; did you mean {meant}"):
-        check_near_misses({name: "1"}, {}, is_container=False)
+    listeners = "listeners=EXTERNAL://:1,A://:2 listener.security.protocol.map=EXTERNAL:SASL_SSL,A:SASL_SSL"
+    words = [f"-o{one}" for one in (*listeners.split(), "sasl.enabled.mechanisms=PLAIN,OAUTHBEARER", f"{name}=3")]
+    assert f"{name} is not a broker setting; did you mean {meant}" in refusals(*words)
 
 
 @pytest.mark.parametrize(
@@ -77,7 +87,7 @@ def test_a_near_miss_of_a_protection_is_refused(name, meant):
     ],
 )
 def test_other_unknown_names_pass(name):
-    check_near_misses({name: "1"}, {}, is_container=False)
+    assert refusals(f"-o{name}=1") == ""
 
 
 @pytest.mark.parametrize(
@@ -96,22 +106,20 @@ def test_other_unknown_names_pass(name):
         ("SSL_KEY_PASSWORD", False, False),
     ],
 )
-def test_a_variable_is_refused_unless_it_may_have_another_purpose(variable, on_host, in_container):
-    def is_refused(*, is_container):
-        try:
-            check_near_misses({"listener.name.a.ssl.key.password": "1"}, {variable: "1"}, is_container=is_container)
-        except ConfigError as error:
-            return variable in str(error)
-        return False
+def test_a_variable_is_refused_unless_it_may_have_another_purpose(tmp_path, variable, on_host, in_container):
+    def is_refused(*words):
+        words += ("-olisteners=SSL://:1", "-ossl.client.auth=required", "-olistener.name.a.ssl.key.password=1")
+        return variable in refusals(*words, **{variable: "1"})
 
-    assert (is_refused(is_container=False), is_refused(is_container=True)) == (on_host, in_container)
+    assert (is_refused(), is_refused("--container", str(tmp_path))) == (on_host, in_container)
 
 
 @pytest.mark.slow
 def test_a_near_miss_fails_the_check_and_the_start(tmp_path):
     for options in (["--check"], ["--data", str(tmp_path / "data"), "--listen", "127.0.0.1:0"]):
-        code, error = refused([*OTTLA, "serve", *options, "-o", "log.retention.days=365"])
-        assert (code, "log.retention.days is not a broker setting" in error) == (2, True)
+        code, error = refused([*OTTLA, "serve", *options, "-ocleanup.policy=compact", "-olog.retention.days=365"])
+        named = [line.split()[1] for line in error.splitlines() if "is not a broker setting" in line]
+        assert (code, named) == (2, ["cleanup.policy", "log.retention.days"])
     assert not (tmp_path / "data").exists()
 
 
@@ -123,11 +131,8 @@ def test_a_restriction_of_access_needs_an_authorizer_or_an_empty_setting(setting
 
 
 def test_a_longer_retention_that_an_earlier_sources_unit_would_hide_is_refused():
-    def merge(hours):
-        file, flags = {"log.retention.ms": "7200000"}, {"log.retention.hours": hours}
-        return merge_sources([SettingsSource("the file", file), SettingsSource("-o", flags)])
-
     for hours in ("3", "-1"):
-        with pytest.raises(ConfigError, match=r"log\.retention\.hours from -o would not apply"):
-            merge(hours)
-    assert merge("2")[1] == ["log.retention.ms from the file overrides log.retention.hours from -o"]
+        refused = refusals(f"-olog.retention.hours={hours}", KAFKA_LOG_RETENTION_MS="7200000")
+        assert "log.retention.hours from -o would not apply" in refused
+    accepted = decision("-olog.retention.hours=2", KAFKA_LOG_RETENTION_MS="7200000")
+    assert accepted.warnings == ["log.retention.ms from the environment overrides log.retention.hours from -o"]

@@ -10,7 +10,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from ottla.cli.serve.volumes import is_formatted
+from ottla.cli.serve.settings.decision import Decision
+from ottla.cli.serve.settings.files import Files
+from ottla.cli.serve.settings.volumes import first_log_dir, is_clustered
 from ottla.config.initial_users import INITIAL_USERS
 from ottla.config.values import ConfigError
 
@@ -26,15 +28,15 @@ class FormatRequest(NamedTuple):
     users: list[str]
 
 
-def read_format_request(path: str) -> FormatRequest | None:
-    """Return None if there is no such file. Raises `OSError` or `ConfigError`."""
-    if not os.path.exists(path):
+def read_format_request(path: str, files: Files) -> FormatRequest | None:
+    """Return None if there is no such file. Raises `ConfigError`."""
+    if not files.exists(path):
         return None
-    with open(path, "rb") as file:
-        try:
-            return FormatRequest(**json.load(file))
-        except TypeError, ValueError:
-            raise ConfigError(f"{path} is damaged; delete it, and run kafka-storage format again") from None
+    text = files.read_line("kafka-storage format", path)
+    try:
+        return FormatRequest(**json.loads(text))
+    except TypeError, ValueError:
+        raise ConfigError(f"{path} is damaged; delete it, and run kafka-storage format again") from None
 
 
 def write_format_request(path: str, request: FormatRequest) -> None:
@@ -45,18 +47,20 @@ def write_format_request(path: str, request: FormatRequest) -> None:
         os.fsync(file.fileno())
 
 
-def requested_properties(configured: Mapping[str, str], log_dir: str | None) -> dict[str, str]:
-    """Return the settings that carry out the request, if there is one. A cluster's broker has no `log_dir`."""
-    request = read_format_request(os.environ.get(FILE_VARIABLE, ""))
+def requested_properties(configured: Mapping[str, str], decision: Decision) -> dict[str, str]:
+    """Return the settings that carry out the request, if there is one."""
+    variables, files = decision.variables, decision.files
+    log_dir = None if is_clustered(configured) else first_log_dir(configured)
+    request = read_format_request(variables[FILE_VARIABLE], files) if FILE_VARIABLE in variables else None
     if request is None and log_dir is not None:
-        request = read_format_request(os.path.join(log_dir, FILE_NAME))
+        request = read_format_request(os.path.join(log_dir, FILE_NAME), files)
     if request is None:
         return {}
     properties = {}
     if request.users:
         properties[INITIAL_USERS] = ",".join(filter(None, [*request.users, configured.get(INITIAL_USERS)]))
     # Testcontainers for Go formats with a new id at each start, so a stored id must take precedence.
-    if log_dir is not None and not is_formatted(log_dir):
+    if log_dir is not None and not files.is_formatted(log_dir):
         cluster_id = properties["ottla.cluster.id"] = configured.get("ottla.cluster.id", request.cluster_id)
         if cluster_id != request.cluster_id:
             raise ConfigError(f"the cluster id is {cluster_id}, but kafka-storage format gave {request.cluster_id}")
