@@ -211,7 +211,7 @@ async def test_the_directory_of_a_moved_log_is_recorded_once_the_disk_works(worl
 async def test_the_directory_of_a_moved_log_is_recorded_after_a_failed_import(world, client):
     await client.create("t", 1, {})
     broker, directory_id = world.machine.process.server.broker, b"d" * 16
-    with patch("ottla.broker.metadata.assign_directory.decide_assign_directory", side_effect=NO_DESCRIPTORS):
+    with patch("ottla.broker.metadata.controller.decide_assign_directory", side_effect=NO_DESCRIPTORS):
         broker._note_moved(broker.partition("t", 0).topic_partition, directory_id)
     await asyncio.sleep(5)
     assert broker.image.topic("t").partitions[0].directories == (directory_id,)
