@@ -248,7 +248,7 @@ def read_topic(
         ValueError: An argument is invalid.
     """
     for name, chosen in (("format", format), ("key_format", key_format)):
-        _check_choice(name, chosen, get_args(Format))
+        _check_choice(name, chosen, get_args(Format.__value__))
     _check_choice("on_error", on_error, ("raise", "column"))
     start, end = conform("start", start, Bound), conform("end", end, Bound)
     partitions = conform("partitions", partitions, Collection[int] | None)
