@@ -118,7 +118,7 @@ class Console:
         await self._sessions.close()
 
     def _route(self, path: str, page: Page, *methods: str) -> Route:
-        return Route(path, partial(self._respond, page), methods=list(methods), name=path)
+        return Route(path, partial(self._respond, page), methods=list(methods))
 
     async def _respond(self, page: Page, request: Request) -> Response:
         session = await self._sessions.find(request.cookies.get(cookie_name(request, "session"), ""))

@@ -16,9 +16,8 @@ MEDIA_TYPES: Final = {".css": "text/css", ".js": "text/javascript", ".svg": "ima
 
 
 def static_routes() -> list[Route]:
-    """The routes are named, because an older Starlette cannot name a `partial` on Python 3.15."""
     return [
-        Route(f"/{path.name}", partial(_respond, path.read_bytes(), MEDIA_TYPES[path.suffix]), name=path.name)
+        Route(f"/{path.name}", partial(_respond, path.read_bytes(), MEDIA_TYPES[path.suffix]))
         for path in Path(__file__).with_name("static").iterdir()
         if path.suffix in MEDIA_TYPES
     ]
