@@ -14,32 +14,27 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
+      - uses: ./.github/actions/tools
       - run: make golden KAFKA_VERSION=newest GOLDEN=--check
 
   soak:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init --privileged # for loop devices, network namespaces and podman
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the upgrade tests run released commits
           persist-credentials: false
-      - uses: actions/setup-go@v5
-        with:
-          go-version: "1.26"
-          cache: false
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
+      - uses: ./.github/actions/tools
       - run: git config --global --add safe.directory '*'
       - run: .ci/run
       - run: >-
@@ -47,7 +42,7 @@ jobs:
           systemd-container iproute2 nftables vde-switch vde-wirefilter
       - run: make soak
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: soak
           path: .cache/soak
