@@ -67,7 +67,8 @@ def _compile(name: str) -> None:
     made, source = CACHE / name, TOOLS / f"{name}.c"
     if not _is_newer(made, source):
         CACHE.mkdir(exist_ok=True)
-        _run([os.environ.get("CC", "cc"), "-O3", "-msse4.2", "-pthread", str(source), "-o", str(made)], name)
+        flags = ["-std=c23", "-O3", "-msse4.2", "-pthread"]
+        _run([os.environ.get("CC", "cc"), *flags, str(source), "-o", str(made)], name)
 
 
 def _floor_command(data: Path, port: int) -> list[str]:
