@@ -56,8 +56,7 @@ def program(page: str, language: str, test: str, broker: Broker) -> str:
 def test_the_java_program(own_broker: Broker, tmp_path: Path, request: pytest.FixtureRequest, libraries: str) -> None:
     test = request.node.originalname
     (tmp_path / "Greetings.java").write_text(program("other-clients.md", "java", test, own_broker))
-    run(["javac", *(f"-J{flag}" for flag in QUICK), "-cp", libraries, "Greetings.java"], tmp_path)
-    printed = run(["java", *QUICK, "-cp", f"{libraries}:.", "Greetings"], tmp_path)
+    printed = run(["java", *QUICK, "-cp", libraries, "Greetings.java"], tmp_path)
     assert printed == shown("other-clients.md", "text", test).text
 
 
@@ -70,10 +69,11 @@ def test_the_tools_of_kafka(own_broker: Broker, tmp_path: Path, request: pytest.
 
 
 def test_the_javascript_program(own_broker: Broker, tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    (tmp_path / "greetings.cjs").write_text(program("other-clients.md", "javascript", request.node.name, own_broker))
-    environment = {"NODE_PATH": str(NODE_MODULES), "KAFKAJS_NO_PARTITIONER_WARNING": "1"}
+    (tmp_path / "greetings.mjs").write_text(program("other-clients.md", "javascript", request.node.name, own_broker))
+    (tmp_path / "node_modules").symlink_to(NODE_MODULES)
+    environment = {"KAFKAJS_NO_PARTITIONER_WARNING": "1"}
     assert (
-        run(["node", "greetings.cjs"], tmp_path, environment)
+        run(["node", "greetings.mjs"], tmp_path, environment)
         == shown("other-clients.md", "text", request.node.name).text
     )
 

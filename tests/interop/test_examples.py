@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 
@@ -20,8 +21,10 @@ NODE_MODULES = os.environ.get("NODE_MODULES", f"{ROOT}/.cache/interop/js/node_mo
 )
 def test_a_caller_injects_faults_and_moves_the_clock(tmp_path, command, passed):
     words = command.split()
-    environment = os.environ | {"PYTHON": sys.executable, "NODE_PATH": NODE_MODULES, "TMPDIR": str(tmp_path)}
-    done = subprocess.run(words, cwd=EXAMPLE / words[0], env=environment, capture_output=True, text=True, check=False)
+    copy = shutil.copytree(EXAMPLE, tmp_path / "example")
+    (tmp_path / "node_modules").symlink_to(NODE_MODULES)
+    environment = os.environ | {"PYTHON": sys.executable, "TMPDIR": str(tmp_path)}
+    done = subprocess.run(words, cwd=copy / words[0], env=environment, capture_output=True, text=True, check=False)
     assert (done.returncode, passed in done.stdout) == (0, True), done.stdout + done.stderr
     assert list(tmp_path.glob("ottla-*")) == []
 

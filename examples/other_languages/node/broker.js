@@ -1,11 +1,11 @@
-const { spawn } = require("node:child_process");
-const { once } = require("node:events");
-const path = require("node:path");
-const { createInterface } = require("node:readline");
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import path from "node:path";
+import { createInterface } from "node:readline";
 
 // Starts broker.py. The options are the arguments of EmbeddedBroker, such as { brokers: 3 }.
-async function startBroker(options = {}) {
-  const words = [path.join(__dirname, "../broker.py"), JSON.stringify(options)];
+export async function startBroker(options = {}) {
+  const words = [path.join(import.meta.dirname, "../broker.py"), JSON.stringify(options)];
   const child = spawn(process.env.PYTHON || "python3", words, { stdio: ["pipe", "pipe", "inherit"] });
   await once(child, "spawn");
   const exited = once(child, "exit");
@@ -23,11 +23,10 @@ async function startBroker(options = {}) {
       return result;
     },
 
-    async close() {
+    // `await using` calls this at the end of the block.
+    async [Symbol.asyncDispose]() {
       child.stdin.end();
       await exited;
     },
   };
 }
-
-module.exports = { startBroker };

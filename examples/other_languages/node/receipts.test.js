@@ -1,7 +1,7 @@
-const assert = require("node:assert/strict");
-const { test } = require("node:test");
-const { Kafka, logLevel } = require("kafkajs");
-const { startBroker } = require("./broker.js");
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Kafka, logLevel } from "kafkajs";
+import { startBroker } from "./broker.js";
 
 // Your application.
 async function pay(address) {
@@ -14,9 +14,8 @@ async function pay(address) {
   }
 }
 
-test("a receipt is retried, stored and expired", async (t) => {
-  const broker = await startBroker();
-  t.after(broker.close);
+test("a receipt is retried, stored and expired", async () => {
+  await using broker = await startBroker();
   const receipts = async () => (await broker.call("records", { topic: "receipts" })).map((record) => record.value);
   await assert.rejects(receipts, /UnknownTopicOrPartition/);
 
