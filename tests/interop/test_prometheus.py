@@ -74,7 +74,7 @@ def prometheus(tmp_path):
     with serving(serve, cwd=tmp_path) as broker:
         generate_traffic(broker.address, setup.librdkafka, tmp_path / "data")
         with launched(scrape, cwd=tmp_path) as server:
-            server.wait_until(lambda: get("rules"), ignoring=OSError)
+            server.wait_for_output("Server is ready to receive web requests")
             yield get
 
 
