@@ -39,7 +39,7 @@ def site(tmp_path):
 
 @pytest.fixture
 def full_site(site):
-    """The same, with uWSGI, Celery and Django. uWSGI needs a C compiler."""
+    """The same, with uWSGI, Celery and Django."""
     packages, environment = installed(SOURCES / "requirements.txt"), site[1]["env"]
     environment["PYTHONPATH"] += f"{os.pathsep}{packages}"
     environment["PATH"] += f"{os.pathsep}{packages / 'bin'}"
