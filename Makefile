@@ -190,7 +190,7 @@ $(POSTGRESQL_18)/bin/postgres:
 # It has its own Python, because it runs as another user if the tests run as root.
 $(PATRONI):
 	@micromamba create -q -y -p $(CURDIR)/.cache/patroni -c conda-forge etcd python=3.15 pip
-	@$(@D)/python -m pip --disable-pip-version-check install -q 'patroni[etcd3,psycopg2-binary]==4.1.6'
+	@$(@D)/python -m pip --disable-pip-version-check install -q --root-user-action ignore 'patroni[etcd3,psycopg2-binary]==4.1.6'
 
 $(SEAWEEDFS):
 	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18

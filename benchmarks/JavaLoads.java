@@ -3,14 +3,7 @@
 //   bulk|tail ADDRESS TOPIC PARTITIONS    open a load on a broker
 //   run ADDRESS SECONDS                   apply it
 //   close ADDRESS
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.time.Duration;
-import java.util.HashMap;
-import java.util.List;
-import java.util.Map;
-import java.util.Scanner;
-import java.util.stream.IntStream;
+import module java.base;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
@@ -50,7 +43,7 @@ public class JavaLoads {
         int count = 0;
         do {
             var record = new ProducerRecord<>(topic, Integer.toString(count), events.get(count++ % events.size()));
-            producer.send(record, (metadata, error) -> {
+            producer.send(record, (_, error) -> {
                 if (error != null) failure = error;
             });
             if (consumer != null && consumer.poll(Duration.ofSeconds(60)).count() != 1) {
@@ -67,11 +60,11 @@ public class JavaLoads {
         if (consumer != null) consumer.close();
     }
 
-    public static void main(String[] arguments) throws Exception {
+    static void main(String[] arguments) throws Exception {
         List<String> events = Files.readAllLines(Path.of(arguments[0]));
         Map<String, JavaLoads> loads = new HashMap<>();
-        for (Scanner input = new Scanner(System.in); input.hasNextLine(); ) {
-            String[] words = input.nextLine().split(" ");
+        for (String line; (line = IO.readln()) != null; ) {
+            String[] words = line.split(" ");
             int count = 0;
             switch (words[0]) {
                 case "run" -> count = loads.get(words[1]).run(Double.parseDouble(words[2]));
@@ -79,7 +72,7 @@ public class JavaLoads {
                 default -> loads.put(
                     words[1], new JavaLoads(events, words[0].equals("tail"), words[1], words[2], Integer.parseInt(words[3])));
             }
-            System.out.println("done " + count);
+            IO.println("done " + count);
         }
     }
 }

@@ -64,7 +64,7 @@ def test_a_second_build_has_the_new_source(store, tmp_path):
             "apache confluent zookeeper kraft",
         ),
         ("go", "go/main.go", f"{INSTALLED}/go/recipe", "kraft"),
-        ("js", "node/recipe.cjs", f"{ROOT}/.cache/node-22/bin/node {INSTALLED}/node/recipe.cjs .", "kraft scram"),
+        ("js", "node/recipe.mjs", f"node {INSTALLED}/node/recipe.mjs .", "kraft scram"),
         (
             "python",
             "python/recipe.py",

@@ -16,7 +16,7 @@ CLASS_ARCHIVE := $(KAFKA)/classes.jsa
 JAVA := .cache/interop/java/WordCount.class
 OLDEST_JAVA := .cache/interop/oldest-java/.complete
 NODE_RDKAFKA := .cache/interop/node-rdkafka/node_modules/.package-lock.json
-KAFKA_PYTHON := .cache/interop/kafka-python/kafka_python-3.0.12/PKG-INFO
+KAFKA_PYTHON := .cache/interop/kafka-python/kafka_python-3.0.13/PKG-INFO
 FRANZ_TESTS := .cache/interop/franz-tests
 LIBRDKAFKA := .cache/interop/librdkafka
 FLINK := .cache/interop/flink
@@ -69,14 +69,14 @@ $(JAFKA): tests/interop/clients/jafka/JafkaClient.java .cache/interop/jafka/.com
 $(KAFKA_PYTHON): tests/interop/suites/kafka-python.lock $(DEPENDENCIES)
 	@$(PIP) download -q --no-deps --no-build-isolation --no-binary kafka-python \
 		--require-hashes -r $< -d .cache/interop/kafka-python
-	@tar -xzf .cache/interop/kafka-python/kafka_python-3.0.12.tar.gz -C .cache/interop/kafka-python && touch $@
+	@tar -xzf .cache/interop/kafka-python/kafka_python-3.0.13.tar.gz -C .cache/interop/kafka-python && touch $@
 
 $(FRANZ_TESTS): $(wildcard tests/interop/clients/go/go.*)
 	@mkdir -p $(@D) && go -C tests/interop/clients/go test -vet=off -c -o $(CURDIR)/$@ github.com/twmb/franz-go/pkg/kgo
 
 # Confluent's npm package contains librdkafka's source with its tests.
 $(LIBRDKAFKA)/configure: tests/interop/suites/librdkafka.sha256
-	@rm -rf $(@D) && mkdir -p $(@D) && cd $(@D) && npm pack --silent @confluentinc/kafka-javascript@1.10.1 && \
+	@rm -rf $(@D) && mkdir -p $(@D) && cd $(@D) && npm pack --silent @confluentinc/kafka-javascript@1.11.1 && \
 		sha256sum --quiet -c $(CURDIR)/$< && tar -xzmf *.tgz --strip-components=3 package/deps/librdkafka
 
 $(LIBRDKAFKA)/tests/test-runner: $(LIBRDKAFKA)/configure

@@ -35,8 +35,8 @@ PACKAGES: Final = (
     ),
     Package(
         "minisearch",
-        "7.3.0",
-        "sha512-dFOn261UbRa6cNNnqBCclMQhxfsCKj1RoiYADll9z38mk0Usk791AASyc3iznUCXTmzRu7W0Gpd+tQJ6hlzKdQ==",
+        "7.3.1",
+        "sha512-PHbUnQHWWtgycm0byUZIAODhn3cHUinXOsz6vbjUb4N6gdOy03H/F5ml6LWirhcsvEBAiq1Sd/7Ircy7wATENw==",
         "dist/es/index.js",
         "LICENSE.txt",
     ),

@@ -30,7 +30,9 @@ SETTINGS = """
 @pytest.fixture
 def tier(tmp_path):
     folder, source = tmp_path / "tier", ROOT / "tests/interop/clients/tiered/FolderTier.java"
-    subprocess.run(["javac", "-proc:none", "-cp", f"{KAFKA_HOME}/libs/*", "-d", folder / "classes", source], check=True)
+    subprocess.run(
+        ["javac", "--release=25", "-cp", f"{KAFKA_HOME}/libs/*", "-d", folder / "classes", source], check=True
+    )
     subprocess.run(["jar", "cf", folder / "plugin.jar", "-C", folder / "classes", "."], check=True)
     return folder
 

@@ -18,7 +18,7 @@ from tests.interop.suites.outcomes import FOLDER, Outcome, check_as_recorded, la
 
 pytestmark = pytest.mark.soak
 
-SUITE: Final = Path(os.environ.get("KAFKA_PYTHON", ROOT / ".cache/interop/kafka-python/kafka_python-3.0.12"))
+SUITE: Final = Path(os.environ.get("KAFKA_PYTHON", ROOT / ".cache/interop/kafka-python/kafka_python-3.0.13"))
 FILES: Final = tuple(f"test/integration/test_{kind}_integration.py" for kind in ("admin", "consumer", "producer"))
 NAME: Final = "kafka-python"
 SETTINGS: Final = ("node.id=0", "group.min.session.timeout.ms=500", "group.initial.rebalance.delay.ms=0")

@@ -1,8 +1,8 @@
 // Starts the image with Testcontainers, plain and with SCRAM over TLS, and prints a record that has passed through each broker.
 // The argument is a directory with the key store broker.p12, whose password is "example", and its certificate broker.pem.
-const { readFileSync } = require("node:fs");
-const { KafkaContainer } = require("@testcontainers/kafka");
-const { Kafka, logLevel } = require("kafkajs");
+import { readFileSync } from "node:fs";
+import { KafkaContainer } from "@testcontainers/kafka";
+import { Kafka, logLevel } from "kafkajs";
 
 async function roundTrip(container, port, value, security = {}) {
   const brokers = [`${container.getHost()}:${container.getMappedPort(port)}`];
@@ -19,21 +19,18 @@ async function roundTrip(container, port, value, security = {}) {
   await container.stop();
 }
 
-async function main(keys) {
-  const container = await new KafkaContainer("ottla:8.0.0").start();
-  await roundTrip(container, 9093, "kraft");
+const keys = process.argv[2];
+const container = await new KafkaContainer("ottla:8.0.0").start();
+await roundTrip(container, 9093, "kraft");
 
-  const secure = await new KafkaContainer("ottla:8.0.0")
-    .withSaslSslListener({
-      port: 9096,
-      sasl: { mechanism: "SCRAM-SHA-512", user: { name: "ann", password: "secret" } },
-      keystore: { content: readFileSync(`${keys}/broker.p12`), passphrase: "example" },
-    })
-    .start();
-  await roundTrip(secure, 9096, "scram", {
-    ssl: { ca: [readFileSync(`${keys}/broker.pem`)] },
-    sasl: { mechanism: "scram-sha-512", username: "ann", password: "secret" },
-  });
-}
-
-main(process.argv[2]);
+const secure = await new KafkaContainer("ottla:8.0.0")
+  .withSaslSslListener({
+    port: 9096,
+    sasl: { mechanism: "SCRAM-SHA-512", user: { name: "ann", password: "secret" } },
+    keystore: { content: readFileSync(`${keys}/broker.p12`), passphrase: "example" },
+  })
+  .start();
+await roundTrip(secure, 9096, "scram", {
+  ssl: { ca: [readFileSync(`${keys}/broker.pem`)] },
+  sasl: { mechanism: "scram-sha-512", username: "ann", password: "secret" },
+});

@@ -18,7 +18,7 @@ public class NumberRecords extends RichMapFunction<String, String> {
     @Override
     public String map(String value) throws Exception {
         if (value.equals("fail") && !hasFailed.getAndSet(true)) {
-            System.out.println("failing on purpose");
+            IO.println("failing on purpose");
             Thread.sleep(2000); // lets the open transaction's records reach the broker
             throw new IllegalStateException("requested failure");
         }
@@ -27,7 +27,7 @@ public class NumberRecords extends RichMapFunction<String, String> {
         return count.value() + " " + value;
     }
 
-    public static void main(String[] arguments) throws Exception {
+    static void main(String[] arguments) throws Exception {
         var settings = Configuration.fromMap(Map.of(
             "execution.checkpointing.interval", "1s",
             "restart-strategy.type", "fixed-delay",
@@ -53,7 +53,7 @@ public class NumberRecords extends RichMapFunction<String, String> {
             .build();
         var environment = StreamExecutionEnvironment.createLocalEnvironment(2, settings);
         environment.fromSource(source, WatermarkStrategy.noWatermarks(), "input")
-            .keyBy(value -> "all").map(new NumberRecords()).sinkTo(sink);
+            .keyBy(_ -> "all").map(new NumberRecords()).sinkTo(sink);
         environment.execute();
     }
 }

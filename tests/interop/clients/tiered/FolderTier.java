@@ -1,9 +1,4 @@
-import java.io.IOException;
-import java.io.InputStream;
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.util.Map;
-import java.util.Optional;
+import module java.base;
 import org.apache.kafka.server.log.remote.storage.*;
 
 /** A folder as Kafka's remote tier. While it contains the file "slow", reads outlast remote.fetch.max.wait.ms. */
