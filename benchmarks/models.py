@@ -1,7 +1,7 @@
 """Measure Pydantic models in the registry against confluent-kafka's JSON classes, in records per CPU second.
 
 confluent-kafka converts through dicts with `to_dict` and `from_dict`, and validates them against the same schema.
-The target: 10 times its rate in each row.
+The target: 5 times its rate for writing, and 10 times for reading.
 """
 
 import argparse

@@ -12,7 +12,7 @@ class MissingExtra(ImportError):
     """The libraries of the `schemas` extra are not installed."""
 
 
-def require_extra() -> None:
-    """Raise `MissingExtra`, whose one line names the install command, unless the extra is installed."""
-    if not all(map(find_spec, _MODULES)):
+def require_extra(modules: tuple[str, ...] = _MODULES) -> None:
+    """Raise `MissingExtra`, whose one line names the install command, unless these modules are installed."""
+    if not all(map(find_spec, modules)):
         raise MissingExtra(f"schemas need further libraries; {install_advice('schemas')}")

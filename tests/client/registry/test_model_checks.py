@@ -2,11 +2,13 @@
 
 import json
 import math
+import re
 import weakref
 from collections.abc import Iterable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from decimal import Decimal
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 from functools import partial, reduce
 from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID
@@ -20,7 +22,6 @@ from pydantic import (
     ConfigDict,
     Field,
     PlainSerializer,
-    PlainValidator,
     RootModel,
     Secret,
     SecretBytes,
@@ -36,8 +37,10 @@ from ottla.client.registry import InvalidValue, SchemaType
 from ottla.client.registry.pydantic_models.reader import ModelReader
 from ottla.client.registry.pydantic_models.schema_check import SchemaCheck
 from ottla.client.registry.pydantic_models.writer import ModelWriter
+from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import Source
 from ottla.schemas.parsing import parse
+from tests.client.registry.scripted import scripted_registry
 
 
 class Row(BaseModel):
@@ -140,7 +143,7 @@ class NamedPoint(Point):
     [
         (dict[str, list[tuple[int, Row]]], {"a": [(1, Row()), (2, LongRow())]}, r"row\.a\[1\]\[1\]"),
         (RootModel[list[Row]], RootModel[list[Row]]([LongRow()]), r"row\[0\]"),
-        (Iterable[Row] | Any, [LongRow()], r"row\[0\]"),
+        (frozendict[str, Row], frozendict(a=LongRow()), r"row\.a"),
         (SerializeAsAny[RootModel[Row]], RootModel[Row](LongRow()), "row"),
         (SerializeAsAny[list[RootModel[list[Row]]]], [RootModel[list[Row]]([LongRow()])], r"row\[0\]\[0\]"),
         (Row | LongRow, create_model("Child", __base__=LongRow)(), "row"),
@@ -148,7 +151,6 @@ class NamedPoint(Point):
         (SkipValidation[Row], LongRow(), "row"),
         (SkipValidation[list[Row]], [Row(), LongRow()], r"row\[1\]"),
         (Row | SkipValidation[Line], LongRow(), "row"),
-        (Annotated[Row, PlainValidator(lambda value: value)], LongRow(), "row"),
     ],
 )
 def test_added_fields_are_found_at_any_depth(annotation, value, place):
@@ -268,30 +270,21 @@ class LongPolymorphicRow(PolymorphicRow):
     spare: Row | None = None
 
 
-needs_polymorphism = pytest.mark.skipif(
-    "polymorphic_serialization" not in ConfigDict.__annotations__,
-    reason="the lowest supported Pydantic, which the soak tests, lacks this setting; the locked one has it",
-)
-
-
-@needs_polymorphism
 def test_a_subclass_of_a_polymorphic_model_is_written_where_the_schema_allows_it():
     model, box = holder(Any), holder(PolymorphicRow | None)
     assert b'"note":"a"' in ModelWriter(model).as_json(model(row=box(row=LongPolymorphicRow())))
     with pytest.raises(InvalidValue, match=r"row\.spare"):
         ModelWriter(model).as_json(model(row=box(row=LongPolymorphicRow(spare=LongRow()))))
-    with pytest.raises(InvalidValue, match=r"row\.note"):
+    with pytest.raises(InvalidValue, match="'note' was unexpected"):
         ModelWriter(box).as_json(box(row=LongPolymorphicRow()))
 
 
-@needs_polymorphism
 def test_nan_in_a_field_that_a_polymorphic_subclass_adds_is_refused():
     value = create_model("Measured", __base__=PolymorphicRow, weight=(float, math.nan))()
     with pytest.raises(InvalidValue, match="NaN"):
         ModelWriter(PolymorphicRow).with_schema(SchemaType.JSON, parse(Source(SchemaType.JSON, "{}")), None, value)
 
 
-@needs_polymorphism
 def test_a_generic_polymorphic_dataclass_is_checked_by_its_declared_arguments():
     T = TypeVar("T")
 
@@ -428,7 +421,9 @@ def test_every_record_is_checked_against_the_schema():
     writer = ModelWriter(type(order))
     writer.as_json(order)
     order.row[0].count = -77
-    with pytest.raises(InvalidValue, match=r"Holder\.row\[0\]\.count: Input should be greater than 0$"):
+    with pytest.raises(
+        InvalidValue, match=r"Holder\.row\[0\]\.count: the value is less than or equal to the minimum of 0$"
+    ):
         writer.as_json(order)
 
 
@@ -460,16 +455,64 @@ def test_the_check_agrees_with_jsonschema(annotation):
     text = ModelWriter(holder(annotation)).schemas[-1].text
     check, oracle = SchemaCheck(text), Draft202012Validator(json.loads(text))
     for record in ({"row": value} for value in VALUES):
-        assert (check.fault_in(json.dumps(record).encode()) is None) == oracle.is_valid(record), record
+        with nullcontext() if oracle.is_valid(record) else pytest.raises(Mismatch):
+            check.run(json.dumps(record).encode())
 
 
 @pytest.mark.parametrize(
-    "schema", [{"type": "string", "pattern": "^(?!b)"}, {"anyOf": [True]}, {"anyOf": []}, {"type": ["string"]}]
+    "schema",
+    [
+        {"type": "string", "pattern": "^(?!b)"},
+        {"anyOf": [True]},
+        {"anyOf": []},
+        {"type": ["string"], "required": True, "examples": {"usual": "a"}},
+        {"format": "date", "default": math.nan},
+    ],
 )
-def test_a_handwritten_schema_draws_no_false_warning(schema, caplog):
-    model = holder(Annotated[str, WithJsonSchema(schema)])
-    assert ModelWriter(model).as_json(model(row="a")) == b'{"row":"a"}'
-    assert not caplog.messages
+def test_a_handwritten_keyword_that_cannot_be_checked_leaves_the_other_checks_on(schema):
+    model = holder(tuple[Annotated[str, WithJsonSchema(schema)], Line])
+    assert ModelWriter(model).as_json(model(row=("a", Line(count=1)))) == b'{"row":["a",{"count":1}]}'
+    with pytest.raises(InvalidValue, match=r"row\[1\]\.count"):
+        ModelWriter(model).as_json(model(row=("a", Line.model_construct(count=0))))
+
+
+def test_a_handwritten_reference_is_never_fetched(tmp_path):
+    (tmp_path / "nothing.json").write_text("false")
+    with scripted_registry({"/nothing.json": (200, False)}) as server:
+        for address in (f"{server.url}/nothing.json", (tmp_path / "nothing.json").as_uri()):
+            SchemaCheck(json.dumps({"$ref": address})).run(b"1")
+        SchemaCheck(json.dumps({"$schema": f"{server.url}/nothing.json"})).run(b"1")
+    assert server.paths == []
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (dict[IntEnum("Size", {"L": 2}), int], {2: 1}),
+        (Annotated[float, Field(multiple_of=0.1)], 0.1 + 0.2),
+        (Annotated[str, Field(pattern=r"^\w+$")], "é"),
+        (Any, reduce(lambda inner, _: [inner], range(150), [])),
+    ],
+    ids=["keys", "rounding", "letters", "deep"],
+)
+def test_a_value_that_pydantic_has_validated_passes_the_check(annotation, value):
+    instance = holder(annotation)(row=value)
+    assert ModelWriter(type(instance)).as_json(instance) == instance.model_dump_json().encode()
+
+
+@pytest.mark.parametrize("annotation", [str, str | None])
+def test_the_refusal_of_a_pattern_that_ignores_case_names_the_flag_and_not_the_value(annotation):
+    model = holder(Annotated[annotation, Field(pattern=re.compile(r"^[a-z]+\d?$", re.IGNORECASE))])
+    assert ModelWriter(model).as_json(model(row="secret"))
+    with pytest.raises(InvalidValue, match=r"Holder\.row: .* cannot hold re\.IGNORECASE") as raised:
+        ModelWriter(model).as_json(model(row="Secret"))
+    assert "Secret" not in str(raised.value)
+
+
+def test_a_bare_nan_is_refused():
+    model = holder(float, ser_json_inf_nan="constants")
+    with pytest.raises(InvalidValue, match="row: JSON has no form for NaN"):
+        ModelWriter(model).as_json(model(row=math.nan))
 
 
 class Left(BaseModel):
@@ -482,8 +525,10 @@ class Right(BaseModel):
 
 
 def test_the_check_of_a_deep_tree_without_tags_ends():
-    tree = reduce(lambda inner, _: {"inner": inner}, range(60), None)
-    assert SchemaCheck(ModelWriter(Right).schemas[-1].text).fault_in(json.dumps(tree).encode()) is None
+    check = SchemaCheck(ModelWriter(Right).schemas[-1].text)
+    check.run(b'{"inner":' * 60 + b"null" + b"}" * 60)
+    with pytest.raises(Mismatch, match="fits none of the declared types"):
+        check.run(b'{"inner":' * 60 + b"5" + b"}" * 60)
 
 
 def test_a_deferred_model_may_use_another_model_twice():
@@ -540,7 +585,7 @@ def test_a_secret_in_a_dict_is_refused_whatever_the_key(annotation, value):
         (dict[int | str, int] | list[int], {1: 1, "1": 2}),
         (list[dict[UUID | str, int]], [{UUID(int=1): 1, str(UUID(int=1)): 2}]),
         (dict[bytes | str, int], {b"a": 1, "a": 2}),
-        (Iterable[dict[int | str, int]], [{1: 1, "1": 2}]),
+        (Any, frozendict({1: 1, "1": 2})),
         (dict[str, Any], {"a": {True: 1, "true": 2}}),
     ],
 )
@@ -569,32 +614,62 @@ def test_keys_that_would_be_stored_alike_are_refused_in_avro():
     [
         (Iterable[Row], iter),
         (RootModel[Iterable[Row]], iter),
-        (list[Iterable[Row]], lambda rows: [rows]),
         (dict[int, Iterable[Row]], lambda rows: {1: rows}),
+        (Any, lambda rows: (rows,)),
+        (Annotated[Any, PlainSerializer(list)], iter),
     ],
 )
-def test_the_items_of_an_iterable_are_checked_and_still_written(annotation, wrap):
-    model = holder(annotation, frozen=True)
-    encode, rows = ModelWriter(model).as_json, [Row(id=1), Row(id=2)]
-    value = model(row=wrap(rows))
-    assert encode(value) == encode(value) == model(row=wrap(rows)).model_dump_json().encode()
-    with pytest.raises(InvalidValue, match=r"Holder\.row.*\[1\]: a LongRow has fields that the schema"):
-        encode(model(row=wrap([Row(), LongRow()])))
-
-
-def test_an_invalid_item_of_an_iterable_is_refused():
-    model = holder(Iterable[Line])
-    with pytest.raises(InvalidValue, match=r"Holder\.row\[0\]\.count: Input should be greater than 0"):
-        ModelWriter(model).as_json(model(row=[{"count": 0}]))
-
-
-def test_a_secret_in_an_iterable_is_refused():
-    model = holder(Iterable[SecretStr])
-    with pytest.raises(InvalidValue, match="would be stored as asterisks"):
-        ModelWriter(model).as_json(model(row=["abc"]))
+def test_an_iterator_is_refused_before_it_is_used_up(encoder, annotation, wrap):
+    model, rows = holder(annotation), iter([Row(id=1), Row(id=2)])
+    with pytest.raises(InvalidValue, match=r"Holder\.row.*: an iterator can be read only once"):
+        encoder(model)(model(row=wrap(rows)))
+    assert len(list(rows)) == 2
 
 
 def test_a_model_may_be_one_of_the_types_of_a_key():
     key = holder(int, frozen=True)
     model = holder(dict[key | str, int])
     assert ModelWriter(model).as_json(model(row={key(row=1): 2})) == b'{"row":{"row=1":2}}'
+
+
+class Tag(StrEnum):
+    NEW = "new"
+
+
+@dataclass(frozen=True, slots=True)
+class Discount:
+    amount: Decimal = 0
+
+
+class Priced(BaseModel):
+    price: Decimal = 0
+    tag: Tag = "new"
+    discounts: tuple[Discount, ...] = (Discount(),)
+
+
+def test_a_default_is_written_as_its_fields_type_and_the_instance_is_unchanged():
+    model = holder(dict[str, Priced])
+    value = model(row={"a": Priced()})
+    payload = ModelWriter(model).as_json(value)
+    assert json.loads(payload) == {"row": {"a": {"price": "0", "tag": "new", "discounts": [{"amount": "0"}]}}}
+    assert (type(value.row["a"].price), type(value.row["a"].discounts[0].amount)) == (int, int)
+    with pytest.raises(InvalidValue, match="not a valid Priced"):
+        ModelWriter(Priced).as_json(Priced.model_construct(price=5))
+
+
+def test_a_default_is_written_as_its_fields_type_in_avro():
+    model = create_model("Row", name=(Decimal, 0))
+    writer, schema = ModelWriter(model), parse(Source(SchemaType.AVRO, SCHEMAS[SchemaType.AVRO]))
+    assert schema.decode(writer.with_schema(SchemaType.AVRO, schema, None, model()))["name"] == "0"
+
+
+def test_a_type_alias_may_contain_itself():
+    type Folder = dict[str, Folder]
+    model = holder(Folder)
+    assert ModelWriter(model).as_json(model(row={"a": {"b": {}}})) == b'{"row":{"a":{"b":{}}}}'
+
+
+def test_a_tie_names_the_tag_that_only_the_record_lacks():
+    for model, payload in ((Sum | Product, b"{}"), (Sum, b'{"term":{}}')):
+        with pytest.raises(InvalidValue, match="fits Sum and Product equally; it lacks the field 'kind', which tells"):
+            ModelReader(model).from_json(None, payload)

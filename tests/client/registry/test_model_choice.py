@@ -13,7 +13,6 @@ from typing import Annotated, Generic, Literal, NamedTuple, TypeAliasType, Typed
 
 import pytest
 from pydantic import (
-    VERSION,
     AfterValidator,
     BaseModel,
     BeforeValidator,
@@ -37,7 +36,6 @@ from ottla.client.registry.pydantic_models.writer import ModelWriter
 from ottla.schemas.named import branch_record
 
 T = TypeVar("T")
-IS_OLDEST_PYDANTIC = VERSION.startswith("2.11.")
 
 
 class Decoded:
@@ -145,8 +143,6 @@ CLUES = {
 
 def random_model(rng, name, clue):
     validators = {mode: make() for mode, make in VALIDATORS.items() if rng.random() < 0.5}
-    if IS_OLDEST_PYDANTIC and clue == "fit":
-        validators.pop("wrap", None)  # behind one, Pydantic 2.11 does not count the fields that a model uses
     fields = {"line": (int, ...), "cents": (int, ...), **CLUES[clue](name)[0]}
     return create_model(name, __config__={"frozen": True}, __validators__=validators, **fields)
 
@@ -184,8 +180,7 @@ def test_a_record_equals_what_pydantic_gives_for_the_chosen_models_alone(shape, 
         return
     assert contents(reader.with_schema(Decoded, record())) == expected
     assert contents(ModelWriter(model).member_of(record())[1]) == expected
-    shares_json = IS_OLDEST_PYDANTIC and (shape, clue) == ("deque", "required tag")  # among the models that it tries
-    if (clue != "name" or shape == "root") and not shares_json:
+    if clue != "name" or shape == "root":
         assert contents(reader.from_json("Refunded", json.dumps(record()).encode())) == expected
     assert not caplog.messages
 

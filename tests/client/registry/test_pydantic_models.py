@@ -398,11 +398,51 @@ class WriteOnly(BaseModel):
     note: str = Field("", serialization_alias="Note")
 
 
-def test_a_model_that_cannot_read_its_own_records_only_writes(registry):
-    assert encoding(registry, WriteOnly)(WriteOnly(note="a"))[5:] == b'{"Note":"a"}'
-    for model in (WriteOnly, outer(list[WriteOnly])):
-        with pytest.raises(ValueError, match="writes the field 'note' as 'Note', but does not read it"):
-            RegistryDeserializer(registry, into=model)
+class WriteOnlyDict(TypedDict, total=False):
+    note: Annotated[str, Field(serialization_alias="Note")]
+
+
+@pytest.mark.parametrize(
+    ("model", "wrap"),
+    [
+        (WriteOnly, lambda fields: fields),
+        (outer(dict[str, list[WriteOnly | None]]), lambda fields: {"inner": {"a": [None, fields]}}),
+        (outer(WriteOnlyDict), lambda fields: {"inner": fields}),
+    ],
+    ids=["top", "nested", "typed dict"],
+)
+def test_a_record_is_refused_only_if_it_has_a_field_just_under_its_serialization_alias(registry, model, wrap):
+    encode = encoding(registry, Schema("{}", "JSON"))
+    for fields in ({}, {"note": "a"}, {"note": "a", "Note": "a"}):
+        assert read(registry, model, encode(wrap(fields))) == model(**wrap(fields))
+    with pytest.raises(InvalidValue, match="has the field 'note' only as 'Note'"):
+        read(registry, model, encode(wrap({"Note": "a"})))
+
+
+def test_an_avro_field_under_a_serialization_alias_is_refused_too(registry):
+    schema = Schema('{"type": "record", "name": "R", "fields": [{"name": "Note", "type": "string"}]}')
+    with pytest.raises(InvalidValue, match="has the field 'note' only as 'Note'"):
+        read(registry, WriteOnly, encoding(registry, schema)({"Note": "a"}))
+
+
+def test_a_frozendict_is_written_as_a_json_object(registry):
+    encode = encoding(registry, Schema('{"type": "object"}', "JSON"))
+    assert encode(frozendict(a=[frozendict(b=Decimal("1.50"))]))[5:] == b'{"a":[{"b":1.50}]}'
+
+
+def test_a_frozendict_is_written_as_a_protobuf_struct(registry):
+    text = 'syntax = "proto3"; import "google/protobuf/struct.proto"; message M { google.protobuf.Struct s = 1; }'
+    encode = encoding(registry, Schema(text, "PROTOBUF"))
+    assert encode({"s": frozendict(a=[frozendict(b=1)])}) == encode({"s": {"a": [{"b": 1}]}})
+
+
+@pytest.mark.parametrize("auto_register", [True, False])
+def test_a_model_whose_schema_is_refused_learns_of_the_subjects_own(registry, auto_register):
+    encoding(registry, Schema(json.dumps(Line.model_json_schema()), "JSON"))
+    with pytest.raises(RegistryError, match='pass version="latest"') as refused:
+        encoding(registry, Line, auto_register=auto_register)
+    assert refused.value.status == (409 if auto_register else 404)
+    assert encoding(registry, Line, version="latest")(Line(SKU="tea"))
 
 
 def test_a_model_must_read_bytes_as_it_writes_them(registry):
@@ -426,8 +466,8 @@ def test_wrong_arguments_are_named(monkeypatch):
             RegistryDeserializer(registry, into=wrong)
     with pytest.raises(ValueError, match="cannot be combined with `into`"):
         RegistryDeserializer(registry, into=Order, as_json=True)
-    monkeypatch.setattr(analysis, "VERSION", "2.9.2")
-    with pytest.raises(ImportError, match=r"need 2\.11 or later"):
+    monkeypatch.setattr(analysis, "VERSION", "2.13.5")
+    with pytest.raises(ImportError, match=r"need 2\.14 or later"):
         RegistrySerializer(registry, Order)
 
 

@@ -117,7 +117,7 @@ class Sender:
         if self._held_since is None:
             self.begin_hold()
             return self._is_woken
-        return self._is_woken or self.held_seconds() >= LONG_HOLD_SECONDS
+        return self._is_woken or self._loop_guard.now() - self._held_since >= LONG_HOLD_SECONDS
 
     def begin_hold(self) -> None:
         """Measure the time until the next turn of the event loop, unless that has already begun."""

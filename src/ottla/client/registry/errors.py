@@ -3,6 +3,7 @@
 from http import HTTPStatus
 from typing import Final
 
+SUBJECT_NOT_FOUND: Final = 40401
 INVALID_SCHEMA: Final = 42201
 
 

@@ -24,7 +24,7 @@ from ottla.client.arguments.validation import checked_arguments, hot_path, wrong
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import RegistryClient, context_of, context_prefix, load_schema, load_shape
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
-from ottla.client.registry.errors import RegistryError
+from ottla.client.registry.errors import SUBJECT_NOT_FOUND, RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.registry.pydantic_models.model_types import ModelType, models_of
 from ottla.client.runtime.outage import Outage
@@ -33,6 +33,7 @@ from ottla.client.runtime.type_variables import ReadT
 from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer
 from ottla.clock import Clock, SystemClock
 from ottla.records.record import Headers
+from ottla.schemas.extra import require_extra
 from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Reference, SchemaType, Source
 from ottla.schemas.wire import frame
 lazy from ottla.client.registry.pydantic_models.reader import ModelReader
@@ -109,10 +110,10 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
     `send` raises `InvalidValue` for a value that does not match, and `RegistryError` if the schema cannot be
     registered or found. Records that were sent before are not affected.
 
-    With a Pydantic model, `send` validates a dict, and checks each record against the model's schema. It also refuses
-    what a reader would not get back: a `SecretStr`, NaN or infinity in JSON, the fields that a subclass adds, a dict's
-    unknown keys (unless the model sets `extra`), and an instance that has lost fields, as a SQLModel row does at a
-    commit. The check skips validators, formats, keywords added by hand, and recursion in an untagged union.
+    With a Pydantic model, `send` validates a dict, and checks each record against the model's schema, though not with
+    its validators. It also refuses what a reader would not get back: a `SecretStr`, NaN or infinity in JSON, the fields
+    that a subclass adds, a dict's unknown keys (unless the model sets `extra`), an iterator, and an instance that has
+    lost fields, as a SQLModel row does at a commit.
 
     An overridden `model_dump_json` is not called, so hide a field with `Field(exclude=True)` or a `model_serializer`.
 
@@ -276,17 +277,22 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
 
     async def _accepted_spelling(self, subject: str, schema: Schema) -> tuple[Schema, int]:
         """Return the schema with its id. If a model's is refused, the subject may take its other spelling."""
-        *preferred, last = [schema] if self._writer is None else self._writer.schemas
-        for spelling in preferred:
+        if self._writer is None:
+            return schema, await self._id_of(subject, schema)
+        for spelling in self._writer.schemas:
             try:
                 return spelling, await self._id_of(subject, spelling)
             except RegistryError as error:
                 if error.status != HTTPStatus.CONFLICT and not error.is_not_found:
                     raise
-        return last, await self._id_of(subject, last)
+                refusal = error
+        if refusal.code == SUBJECT_NOT_FOUND:
+            raise refusal
+        advice = 'to write the model with the schema that the subject already has, pass version="latest"'
+        raise RegistryError(f"{refusal}; {advice}", refusal.status, refusal.code) from None
 
     async def _encoder(self, subject: str, schema: Schema) -> Callable[[Any], bytes]:
-        if self._writer is not None and self._version is None and not self._writer.may_break_schema:
+        if self._writer is not None and self._version is None:
             return self._writer.as_json
         parsed = await self._registry.parse(schema, subject=subject)
         if self._writer is not None:
@@ -315,6 +321,7 @@ def _asyncio_form(registry: Any) -> RegistryClient:
 
 
 def _model_writer(model: Any) -> ModelWriter:
+    require_extra(("jsonschema_rs",))
     return ModelWriter(model)
 
 
@@ -344,10 +351,9 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
     with the attribute `consumer_record`, like any deserializer's exception.
 
     `into` finds each field by its alias or its name. Avro and Protobuf records are validated as the Python values that
-    they decode to, so a strict model needs `Field(strict=False)` on an enum, for example. A model is refused if its
-    `serialization_alias` is not also a name that it reads, or if it sets `ser_json_bytes` without the same
-    `val_json_bytes`. If a field's name is another field's alias, a record that lacks the first field's own alias
-    gives both fields the same value.
+    they decode to, so a strict model needs `Field(strict=False)` on an enum, for example. A record is refused if
+    it has a field only under a `serialization_alias`, which Pydantic does not read. If a field's name is another
+    field's alias, a record that lacks the first field's own alias gives both fields the same value.
 
     Args:
         registry: The registry's client, in either form.
@@ -359,7 +365,8 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
         prefixed_bytes: Remove the length that earlier releases wrote before a value of the Avro schema "bytes".
 
     Raises:
-        ValueError: `into` is combined with `as_json`, or would misread its own records.
+        ValueError: `into` is combined with `as_json`, or would misread records: it is a SQLModel table, which
+            validates nothing, or it sets `ser_json_bytes` without the same `val_json_bytes`.
         ImportError: The installed Pydantic is too old, or would misread a union without tags.
     """
 

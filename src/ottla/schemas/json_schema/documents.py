@@ -138,11 +138,12 @@ def _index(place: Place) -> None:
     for name in anchors:
         if isinstance(name, str) and name:
             document.places.setdefault(f"{base}#{name}", place)
-    for child in _children(content):
+    for child in subschemas(content):
         _index(Place(child, document, base))
 
 
-def _children(content: dict[str, Any]) -> Iterator[Any]:
+def subschemas(content: dict[str, Any]) -> Iterator[Any]:
+    """Yield the values directly inside a schema that may be schemas themselves."""
     for keyword, value in content.items():
         if isinstance(value, dict) and keyword not in _DATA:
             yield from value.values() if keyword in _MAPS else (value,)

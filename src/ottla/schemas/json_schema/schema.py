@@ -2,7 +2,7 @@
 
 import json
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import date, time
 from decimal import Decimal
 from typing import Any, Final, Self
@@ -79,6 +79,8 @@ def _finite(text: str) -> float:
 
 
 def _plain(value: Any) -> str:
+    if isinstance(value, Mapping):  # such as a frozendict
+        return compact(dict(value), other=_plain)
     if isinstance(value, date | time):
         return f'"{value.isoformat()}"'
     if isinstance(value, UUID):

@@ -5,7 +5,7 @@ constructor, so that the library sets all fields in one call.
 """
 
 import reprlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
@@ -275,8 +275,8 @@ def _well_known(descriptor: Descriptor, plain: _Converter) -> _Converter:
             return _timestamp(value)
         if isinstance(value, Mapping) and file != STRUCT and "@type" not in value:
             return plain(value, depth)
-        if file == STRUCT and (number := next(_long_integers(value), None)) is not None:
-            raise Mismatch(f"a {descriptor.full_name} cannot hold all digits of {shown(number)}; pass it as a string")
+        if file == STRUCT:
+            value = _for_struct(value, descriptor.full_name)
         message: Any = kind()
         try:
             if file == DURATION and isinstance(value, timedelta):
@@ -292,13 +292,15 @@ def _well_known(descriptor: Descriptor, plain: _Converter) -> _Converter:
     return convert
 
 
-def _long_integers(value: object) -> Iterator[int]:
-    """Yield the integers in nested dicts and lists that a double would round."""
-    if isinstance(value, dict | list | tuple):
-        for item in value.values() if isinstance(value, dict) else value:
-            yield from _long_integers(item)
-    elif type(value) is int and loses_digits(value, DOUBLE):
-        yield value
+def _for_struct(value: Any, type_name: str) -> Any:
+    """Return nested values with each mapping as a dict. Raise `Mismatch` for an integer that a double would round."""
+    if isinstance(value, Mapping):
+        return {key: _for_struct(item, type_name) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_for_struct(item, type_name) for item in value]
+    if type(value) is int and loses_digits(value, DOUBLE):
+        raise Mismatch(f"a {type_name} cannot hold all digits of {shown(value)}; pass it as a string")
+    return value
 
 
 def _parse_timestamp(text: str) -> dict[str, int]:

@@ -8,8 +8,7 @@ from ottla.client.registry.pydantic_models.model_types import models_of
 from ottla.client.registry.pydantic_models.places import Outline
 from ottla.client.registry.pydantic_models.validation import ModelValidator
 
-OLDEST_PYDANTIC: Final = (2, 11)
-"""The first release that can be asked to read a field by its name as well as by its alias."""
+OLDEST_PYDANTIC: Final = (2, 14)
 
 
 def analysed(annotation: Any, *, is_writing: bool) -> tuple[str, Outline, ModelValidator]:
@@ -32,5 +31,5 @@ def analysed(annotation: Any, *, is_writing: bool) -> tuple[str, Outline, ModelV
 def _make_ready(model: type[BaseModel]) -> None:
     """Finish building a model. Raise `ImportError` if Pydantic is too old."""
     if tuple(map(int, VERSION.split(".")[:2])) < OLDEST_PYDANTIC:
-        raise ImportError(f"Pydantic is at version {VERSION}; models in a registry need 2.11 or later")
+        raise ImportError(f"Pydantic is at version {VERSION}; models in a registry need 2.14 or later")
     model.model_rebuild()  # does nothing unless the model has forward references or `defer_build`

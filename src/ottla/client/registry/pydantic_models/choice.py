@@ -73,7 +73,7 @@ class Chooser:
             return named
         if len(tied := self._best_fits(place, models, data)) > 1:
             problem = f"a validator has rebuilt the record, so {_listed(tied)} may be taken for each other"
-            raise PydanticCustomError(UNDECIDABLE, f"{problem}; {_REMEDY}")
+            raise PydanticCustomError(UNDECIDABLE, f"{problem}; {_missing_tag(tied, data) or _REMEDY}")
         return named
 
     def _by_fit(self, place: Place, models: list[Model], data: dict[str, Any]) -> list[Model]:
@@ -91,7 +91,7 @@ class Chooser:
             return [taken] if taken else []
         best = self._best_fits(place, models, data)
         if len(best) > 1:
-            remedy = f'{_REMEDY}, or set union_mode="left_to_right"'
+            remedy = _missing_tag(best, data) or f'{_REMEDY}, or set union_mode="left_to_right"'
             raise PydanticCustomError(UNDECIDABLE, f"the value fits {_listed(best)} equally; {remedy}")
         return best
 
@@ -137,6 +137,16 @@ class Chooser:
             else:
                 model, instance = validator.validate_python(data, by_alias=True, by_name=True)
         return model, instance
+
+
+def _missing_tag(tied: Sequence[Model], data: dict[str, Any]) -> str | None:
+    """Return the remedy for a tie among models that do have a tag, which the record has left out."""
+    for key, field in tied[0].fields.items():
+        values = [repr(model.literals.get(key)) for model in tied]
+        is_tag = all(key in model.literals for model in tied) and len(set(values)) == len(tied)
+        if is_tag and data.keys().isdisjoint(field.keys):
+            return f"it lacks the field {key!r}, which tells them apart, so have its producer include that field"
+    return None
 
 
 def _listed(models: Sequence[Model]) -> str:

@@ -10,7 +10,7 @@ from pydantic import BaseModel, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core import core_schema
 
-from ottla.client.registry.pydantic_models.places import is_custom, writes_as_any
+from ottla.client.registry.pydantic_models.places import is_custom
 
 
 def schema_texts(models: Sequence[type[BaseModel]]) -> Iterator[str]:
@@ -45,10 +45,7 @@ class _ClosedSchemas(GenerateJsonSchema):
         return _closed(super().typed_dict_schema(schema))
 
     def decimal_schema(self, schema: core_schema.DecimalSchema) -> JsonSchemaValue:
-        """Describe a decimal as any string.
-
-        Some releases of Pydantic add a pattern, so upgrading Pydantic would make the schema incompatible.
-        """
+        """Describe a decimal as any string, so that no release of Pydantic can add a pattern to a registered schema."""
         return {"type": "string"}
 
     def json_schema(self, schema: core_schema.JsonSchema) -> JsonSchemaValue:
@@ -57,7 +54,7 @@ class _ClosedSchemas(GenerateJsonSchema):
 
     def ser_schema(self, schema: Any) -> JsonSchemaValue | None:
         """Allow any value where a serializer does not declare its output. Pydantic would assume the field's type."""
-        if "return_schema" not in schema and (writes_as_any(schema) or is_custom(schema.get("function"))):
+        if "return_schema" not in schema and (schema["type"] == "any" or is_custom(schema.get("function"))):
             return {}
         return super().ser_schema(schema)
 

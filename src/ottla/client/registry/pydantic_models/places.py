@@ -19,7 +19,7 @@ type Part = Mapping[str, Any]
 """A core schema, or one of those in it."""
 
 _EARLY_VALIDATORS: Final = ("function-before", "function-wrap")
-_INNER_KEYS: Final = {"json-or-python": "json_schema", "lax-or-strict": "lax_schema", "call": "arguments_schema"}
+_INNER_KEYS: Final = {"json-or-python": "json_schema", "lax-or-strict": "lax_schema"}
 
 
 class _Option(NamedTuple):
@@ -58,7 +58,6 @@ class Place:
         has_discriminator: Whether a declared discriminator chooses among them.
         is_guarded: Whether one of the program's validators runs first, and so may choose among them.
         has_serializer: Whether one of the program's serializers may decide what is written here.
-        is_duck_typed: Whether an instance is written by its own class here, as under `Any` or `SerializeAsAny`.
         has_inner_discriminator: Whether a discriminator chooses among only some of the types, as in `Tagged | dict`.
         allows_dict: Whether an object may also become something other than one of the models.
         is_ordered: Whether the program has asked for the first type that fits, with `union_mode="left_to_right"`.
@@ -67,17 +66,14 @@ class Place:
 
     has_own_schemas = False
 
-    def __init__(self, outline: Outline, schemas: Iterable[tuple[Part, bool]], *, is_duck_typed: bool) -> None:
+    def __init__(self, outline: Outline, schemas: Iterable[tuple[Part, bool]]) -> None:
         self._outline = outline
         self._union_parts: list[Part] = []
         self.is_guarded = self.has_serializer = False
-        self.is_duck_typed = is_duck_typed
         self._options: list[_Option] = []
         for schema, is_guarded in schemas:
             self.is_guarded |= is_guarded
             self._options += self._flattened(schema, schema, is_guarded, ())
-        # One `Any` is not enough. The items of `list[Row] | tuple[Any, ...]` share a place, and `Row` needs its check.
-        self.is_duck_typed |= bool(self._options) and all(_is_bare_any(option.part) for option in self._options)
         classes = {option.part["cls"]: option for option in self._of_type("model", "dataclass")}
         self.models = [Model(outline, option) for option in classes.values()]
         self.by_class: dict[object, Model] = {model.cls: model for model in self.models}
@@ -96,18 +92,12 @@ class Place:
         if id(part) in above:  # an alias that contains itself
             return
         kind, above = part["type"], (*above, id(part))
-        serialization = part.get("serialization", {})
-        self.has_serializer |= is_custom(serialization.get("function"))
-        self.is_duck_typed |= writes_as_any(serialization)
+        self.has_serializer |= is_custom(part.get("serialization", {}).get("function"))
         if kind in ("union", "tagged-union"):
             self._union_parts.append(part)
             self.is_guarded |= is_guarded
             for member in choices_of(part):
-                # In `Row | Any`, Pydantic leaves a subclass of `Row` to `Any`, which writes all of its fields.
-                self.is_duck_typed |= kind == "union" and _is_bare_any(member)
                 yield from self._flattened(member, member, is_guarded, above)
-        elif self._outline.is_as_written and (written := _written_as(part)) is not None:
-            yield from self._flattened(written, written, is_guarded, above)
         elif kind == "definition-ref":
             yield from self._flattened(self._outline.definitions[part["schema_ref"]], choice, is_guarded, above)
         elif kind == "chain":
@@ -139,9 +129,10 @@ class Place:
         return bool(self._of_type("typed-dict"))
 
     @cached_property
-    def allows_iterator(self) -> bool:
-        """Whether the type is an `Iterable` or a `Generator`, whose items Pydantic does not keep."""
-        return bool(self._of_type("generator"))
+    def field_lists(self) -> list[list[ModelField]]:
+        """The fields of each model and typed dict."""
+        typed_dicts = [list(fields_of(option.part)) for option in self._of_type("typed-dict")]
+        return [*(list(model.fields.values()) for model in self.models), *typed_dicts]
 
     @cached_property
     def tags(self) -> list[str]:
@@ -228,7 +219,7 @@ class Place:
             for key, field in {field.attribute: (key, field) for key, field in model.fields.items()}.values():
                 if model.places[key].has_models and not (only_written and field.is_excluded):
                     yield model.places[key], field_value(value, field.attribute)
-        elif isinstance(value, dict):
+        elif isinstance(value, dict | frozendict):
             yield from ((self.entry(key), item) for key, item in value.items())
         elif isinstance(value, list | tuple | set | frozenset | deque):
             yield from ((self.item(index), item) for index, item in enumerate(value))
@@ -237,11 +228,6 @@ class Place:
     def has_models(self) -> bool:
         """Whether a model may stand here, or at any depth inside."""
         return any(place.models for place in self.with_inner_places())
-
-    @cached_property
-    def has_models_or_iterators(self) -> bool:
-        """Whether a model or an iterator may stand here, or at any depth inside. An `Any` may hold a model too."""
-        return any(place.models or place.is_duck_typed or place.allows_iterator for place in self.with_inner_places())
 
     def item(self, index: int) -> Place:
         """Return the place of a collection's item."""
@@ -252,7 +238,7 @@ class Place:
         """A place for each position of the longest tuple. The last one also stands for all later items."""
         rows = [(schemas, option.is_guarded) for option in self._options if (schemas := _item_schemas(option.part))]
         return [
-            self._place_inside([(schemas[min(index, len(schemas) - 1)], is_guarded) for schemas, is_guarded in rows])
+            self._outline.place([(schemas[min(index, len(schemas) - 1)], is_guarded) for schemas, is_guarded in rows])
             for index in range(max((len(schemas) for schemas, _ in rows), default=1))
         ]
 
@@ -271,12 +257,7 @@ class Place:
             for field in fields_of(part):
                 for key in field.keys:
                     schemas.setdefault(key, []).append((field.schema, is_guarded))
-        return {key: self._place_inside([*own, *values]) for key, own in schemas.items()}
-
-    def _place_inside(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
-        """Return the place of a collection's items. `SerializeAsAny[list[Row]]` applies to each `Row` too."""
-        # An iterator is the exception: in `Iterable[Row] | Any`, Pydantic writes each item as a plain `Row`.
-        return self._outline.place(schemas, is_duck_typed=self.is_duck_typed and not self.allows_iterator)
+        return {key: self._outline.place([*own, *values]) for key, own in schemas.items()}
 
     @cached_property
     def unions(self) -> list[Place]:
@@ -309,7 +290,6 @@ class Model:
         attributes: The names of its fields in Python.
         sets_extra: Whether its configuration says what becomes of keys that it does not declare.
         is_guarded: Whether one of the program's validators runs before its fields are validated.
-        is_polymorphic: Whether its configuration has each subclass written by its own class.
     """
 
     def __init__(self, outline: Outline, option: _Option) -> None:
@@ -318,7 +298,6 @@ class Model:
         self.cls: type = part["cls"]
         self.names = names_of(self.cls)
         self.sets_extra = "extra_fields_behavior" in part.get("config", {})
-        self.is_polymorphic = bool(part.get("config", {}).get("polymorphic_serialization"))
         self._has_custom_init = bool(part.get("custom_init"))
         while "schema" in part:
             self.is_guarded |= runs_first(part)
@@ -393,12 +372,10 @@ class Outline:
         may_edit_input: Whether some of the program's code gets the input before Pydantic has validated it.
         runs_code: Whether a validation runs any of the program's code.
         is_tagged: Whether each union has a discriminator or requires tags, so that Pydantic's choice is right.
-        is_as_written: Whether the places look through `SkipValidation` and `PlainValidator`, as writing does.
     """
 
-    def __init__(self, schema: Part, *, is_guarded: bool = False, is_as_written: bool = False) -> None:
+    def __init__(self, schema: Part, *, is_guarded: bool = False) -> None:
         self.schema = schema
-        self.is_as_written = is_as_written
         parts = list(parts_of(schema))
         validators = [part for part in parts if isinstance(part.get("function"), dict)]  # as opposed to serializers
         kinds = {part["type"] for part in validators if is_custom(part["function"]["function"])}
@@ -420,12 +397,12 @@ class Outline:
         others = [part for part in parts_of(self.schema) if part["type"] == "union" and id(part) not in reached]
         return [place for part in others if len((place := self.place([(part, False)])).models) > 1]
 
-    def place(self, schemas: Sequence[tuple[Part, bool]], *, is_duck_typed: bool = False) -> Place:
+    def place(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
         """Return the place that allows all of these schemas. Each comes with whether a validator runs before it."""
         distinct = {(id(schema), is_guarded): (schema, is_guarded) for schema, is_guarded in schemas}
-        key = (is_duck_typed, *sorted(distinct))
+        key = tuple(sorted(distinct))
         place = self._places.get(key)
-        return place or self._places.setdefault(key, Place(self, distinct.values(), is_duck_typed=is_duck_typed))
+        return place or self._places.setdefault(key, Place(self, distinct.values()))
 
 
 def class_part_of(schema: Part) -> Part:
@@ -457,19 +434,22 @@ def field_value(instance: object, attribute: str) -> Any:
     return vars(instance).get(attribute) if BaseModel in type(instance).__mro__ else getattr(instance, attribute, None)
 
 
-def parts_of(schema: object) -> Iterator[Part]:
-    """Yield a core schema and all those in it."""
+def parts_of(schema: object, *, only_written: bool = False) -> Iterator[Part]:
+    """Yield a core schema and all those in it. `only_written` skips those that a plain serializer always replaces."""
     if isinstance(schema, list | tuple):
         for item in schema:
-            yield from parts_of(item)
+            yield from parts_of(item, only_written=only_written)
     elif isinstance(schema, dict):
         is_schema = isinstance(schema.get("type"), str)  # as opposed to a dict of fields
         if is_schema:
+            own = schema.get("serialization", {})
+            if only_written and own.get("type") == "function-plain" and "json" not in own.get("when_used", ""):
+                schema = own
             yield schema
         for key, item in schema.items():
             is_users_data = is_schema and key in ("default", "metadata")
             if not is_users_data:
-                yield from parts_of(item)
+                yield from parts_of(item, only_written=only_written)
 
 
 def choices_of(union: Part) -> list[Part]:
@@ -487,21 +467,6 @@ def is_custom(function: object) -> bool:
     return function is not None and not (getattr(function, "__module__", None) or "").startswith("pydantic.")
 
 
-def writes_as_any(serialization: Part) -> bool:
-    """Return whether a serializer writes each value by its own class. Pydantic 2.11 wraps that in a function."""
-    return "any" in (serialization.get("type"), serialization.get("schema", {}).get("type"))
-
-
-def _is_bare_any(part: Part) -> bool:
-    """Return whether a part is `Any`, without a serializer."""
-    return part["type"] == "any" and "serialization" not in part
-
-
-def _written_as(part: Part) -> Part | None:
-    """Return the declared type under `SkipValidation` or a `PlainValidator`, and None for any other part."""
-    return part.get("serialization", {}).get("schema") if part["type"] in ("any", "function-plain") else None
-
-
 def runs_first(part: Part) -> bool:
     """Return whether a part is one of the program's `before` or `wrap` validators."""
     return part["type"] in _EARLY_VALIDATORS and is_custom(part["function"]["function"])
@@ -509,8 +474,8 @@ def runs_first(part: Part) -> bool:
 
 def _item_schemas(part: Part) -> list[Part]:
     """Return the schema of a collection's items, or one schema for each position of a tuple."""
-    if part["type"] in ("arguments", "named-tuple"):  # a named tuple, depending on Pydantic's version
-        return [field["schema"] for field in part.get("arguments_schema") or part.get("fields", ())]
+    if part["type"] == "named-tuple":
+        return [field["schema"] for field in part["fields"]]
     schemas = part.get("items_schema", [])
     return schemas if isinstance(schemas, list) else [schemas]
 

@@ -5,6 +5,7 @@ each model's dict becomes a `ModelRecord`, by whose names the encoder finds its 
 """
 
 from collections import deque
+from collections.abc import Mapping
 from dataclasses import is_dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -50,7 +51,7 @@ class RecordMaker:
         Decimals and UUIDs become text, which both a string and a logical type accept.
         """
         match dumped:
-            case dict():
+            case dict() | frozendict():
                 return self._object(dumped, without_root(source), place)
             case Enum():
                 return self.convert(dumped.value, None, place)
@@ -81,11 +82,11 @@ class RecordMaker:
                 return [None] * len(dumped)
         return list(source)
 
-    def _object(self, dumped: dict[Any, Any], source: Any, place: Place) -> dict[Any, Any]:
+    def _object(self, dumped: Mapping[Any, Any], source: Any, place: Place) -> dict[Any, Any]:
         """Convert a dumped dict: to a `ModelRecord` if it has fields, and to a plain dict if it is a map."""
         if (place, type(source)) in self._templates or isinstance(source, BaseModel) or is_dataclass(source):
             return self._record(dumped, source, place)
-        entries = source if isinstance(source, dict) else {}
+        entries = source if isinstance(source, dict | frozendict) else {}
         converted = {
             self.convert(key, None, self._nowhere): self.convert(item, entries.get(key), place.entry(key))
             for key, item in dumped.items()
@@ -95,7 +96,7 @@ class RecordMaker:
         is_nameless_model = place.has_typed_dict or (source is None and bool(place.models))
         return ModelRecord(converted) if is_nameless_model else converted
 
-    def _record(self, dumped: dict[Any, Any], source: Any, place: Place) -> ModelRecord:
+    def _record(self, dumped: Mapping[Any, Any], source: Any, place: Place) -> ModelRecord:
         """Convert the dump of a model or dataclass to a `ModelRecord` that has its names."""
         key = place, type(source)
         model, attributes = self._templates.get(key) or self._templates.setdefault(key, _template(source, place))

@@ -35,7 +35,7 @@ _BUILDING: Final = threading.RLock()
 TAG_PREFIX: Final = "ottla choice "
 """Begins the tags of the added discriminators, which Pydantic also puts in the path of an error."""
 _UNDECIDED, _TIE = f"{TAG_PREFIX}undecided", f"{TAG_PREFIX}tie"
-_WRAPPED: Final = ("schema", "json_schema", "python_schema", "lax_schema", "strict_schema", "arguments_schema")
+_WRAPPED: Final = ("schema", "json_schema", "python_schema", "lax_schema", "strict_schema")
 DOCUMENT: Final[ContextVar[tuple[str | None, bytes]]] = ContextVar("title and payload of the JSON being read")
 
 
@@ -244,7 +244,7 @@ class SchemaCopy:
                 copy[key] = [self._part(item, place.item(index)) for index, item in enumerate(inner)]
             elif key == "fields" and isinstance(inner, dict):  # of a typed dict
                 copy[key] = {name: self._field(field, place.entry(name)) for name, field in inner.items()}
-            elif key in ("fields", "arguments_schema"):  # of a named tuple
+            elif key == "fields":  # of a named tuple
                 copy[key] = [self._field(field, place.item(index)) for index, field in enumerate(inner)]
         if part.get("root_model"):
             self._classes[part["cls"]] = part
