@@ -1,8 +1,5 @@
 """A topic in memory, for tests of columns and queries that need no broker."""
 
-import pyarrow as pa
-import pytest
-
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.tables.ranges import RecordChunk
@@ -11,9 +8,6 @@ from ottla.tables.scan import TopicScan
 from ottla.tables.topic import TopicTable
 
 PARTITION = TopicPartition("t", 0)
-needs_marks_in_maps = pytest.mark.skipif(
-    pa.cpp_version_info.major < 24, reason="this pyarrow does not read the metadata of fields inside a map"
-)
 
 
 class Topic:

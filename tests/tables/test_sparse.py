@@ -10,7 +10,7 @@ from ottla.tables import sparse
 from ottla.tables.columns import JSON, MAP
 from ottla.tables.formats import decoding
 from ottla.tables.printing import json_texts
-from tests.tables.harness import Topic, hidden, needs_marks_in_maps
+from tests.tables.harness import Topic, hidden
 
 pytestmark = pytest.mark.slow
 
@@ -102,7 +102,6 @@ def test_a_string_that_is_read_as_null_is_no_absent_name(reloaded):
     assert reloaded('{"a": 1}', '{"a": "NA"}', types={"m.a": pa.int64()})[1] == {"a": None}
 
 
-@needs_marks_in_maps
 def test_the_objects_in_a_map_are_compared_with_their_own_records(reloaded):
     assert reloaded('{"k": {"a": 1}}', '{"k": {}}', types={"m": MAP})[1] == {"k": {}}
 

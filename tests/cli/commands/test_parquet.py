@@ -18,7 +18,6 @@ from ottla.client.registry import Schema
 from ottla.schemas.wire import VALUE_HEADER, frame
 from ottla.tables import read_topic
 from tests.cli.harness import Ottla
-from tests.tables.harness import needs_marks_in_maps
 
 NOON = datetime(2026, 5, 4, 12, tzinfo=UTC)
 
@@ -299,7 +298,7 @@ def export_sparse(ottla, ottla_broker, shape, *options, objects=('{"a":1}', '{"b
         ('{"o":{"m":%s,"note":null}}', ("--infer-types",)),
         ('{"lines":[{"m":[%s]},{"n":1},null]}', ()),
         ("[%s]", ()),
-        pytest.param('{"m":{"k":%s}}', ("--type", "m=map"), marks=needs_marks_in_maps),
+        ('{"m":{"k":%s}}', ("--type", "m=map")),
         ('{"m":%s}', ("--on-error", "column", "--type", "m.b=date")),
     ],
 )
