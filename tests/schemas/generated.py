@@ -22,7 +22,6 @@ from google.protobuf import (
 )
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
 
-from ottla.schemas.protobuf.scalars import is_repeated
 
 TEXTS = ["", "A", "B", "ab", "19.90", "NaN", "null", "2026-03-04", '"q"', "£ü", "🦦\u2028\n\0", '{"long":1}', "x" * 70]
 KEYS = ["id", "x", "long", "string", "map", "array", "null", "shop.T1", "T2", "ü"]
@@ -270,7 +269,7 @@ def fill_message(rng, message, depth=3):
 
 def _fill_field(rng, message, field, depth):
     target, kind = getattr(message, field.name), field.message_type
-    if not is_repeated(field):
+    if not field.is_repeated:
         if kind is None:
             setattr(message, field.name, _scalar(rng, field))
         else:
