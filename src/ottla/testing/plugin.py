@@ -9,13 +9,13 @@ import sys
 from collections.abc import Generator, Iterator, Mapping
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple
+from warnings import WarningMessage
 from weakref import WeakKeyDictionary
 
 import pytest
 
 if TYPE_CHECKING:
-    from warnings import WarningMessage
-
+    # pytest before 9 evaluates the annotations of fixtures and hooks, so those quote this name.
     from ottla.testing.embedded import EmbeddedBroker
 
 __all__ = ["ottla_broker", "ottla_session_broker"]
@@ -203,7 +203,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 
 @pytest.fixture
-def ottla_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
+def ottla_broker(request: pytest.FixtureRequest) -> "Iterator[EmbeddedBroker]":  # noqa: UP037
     """A new Kafka-compatible broker for this test, configured by `ottla` markers and the ini file.
 
     Yields:
@@ -216,7 +216,7 @@ def ottla_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
 
 
 @pytest.fixture(scope="session")
-def ottla_session_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
+def ottla_session_broker(request: pytest.FixtureRequest) -> "Iterator[EmbeddedBroker]":  # noqa: UP037
     """One broker for the session or xdist worker, configured by the ini file. It keeps its state until `reset()`.
 
     Yields:
