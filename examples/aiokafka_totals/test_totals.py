@@ -21,6 +21,7 @@ async def totals(ottla_broker):
         await task
 
 
+@pytest.mark.ottla(disturb="all")
 async def test_charges_are_summed(ottla_broker, totals):
     for customer, cents in [("ann", "350"), ("bob", "200"), ("ann", "50")]:
         ottla_broker.produce("charges", cents, key=customer)
