@@ -45,6 +45,17 @@ def test_a_consumer_that_is_stuck_behind_an_open_transaction_and_then_leaves(ott
         producer.abort_transaction()
 
 
+def test_a_consumer_that_joins_again_with_a_new_id_is_still_the_same(ottla_broker, new_consumer):
+    ottla_broker.produce("t", "x")
+    consumer = new_consumer({"heartbeat.interval.ms": 50})
+    consumer.commit(consumer.poll(30), asynchronous=False)
+    ottla_broker.produce("t", "y")
+    assert consumer.poll(30).offset() == 1
+    ottla_broker.faults.expel_member("g")
+    assert consumer.poll(30).offset() == 1
+    assert consumers(ottla_broker.report())[1:] == ["t-0, offsets 0..2: started at 0, fetched up to 2, last commit 1"]
+
+
 def test_two_groups_with_one_client_id_keep_their_own_positions(ottla_broker, new_consumer):
     ottla_broker.produce("t", "x")
     assert new_consumer({"group.id": "early"}).poll(30).offset() == 0

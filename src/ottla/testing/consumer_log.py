@@ -148,18 +148,26 @@ class ConsumerLog(Interceptor):
         self, exchange: Exchange, group_id: str, member_id: str, assigned: Iterable[tuple[bytes, int]]
     ) -> None:
         broker, key = exchange.context.broker, (group_id, member_id)
-        member = self._consumers.get(key)
+        member = self._consumers.get(key) or self._take_rejoined(exchange.context, group_id)
         if member is None:
-            member = self._add(key, Consumer(exchange.header.client_id or "", group_id, member_id), broker)
+            member = self._add(key, Consumer(exchange.header.client_id or "", group_id), broker)
+        member.member_id = member_id
+        self._consumers[key] = member
         member.note_request(exchange)
         partitions = [TopicPartition(broker.topic_name(topic_id) or "", number) for topic_id, number in assigned]
         gained = set(partitions).difference(member.partitions)
         member.partitions = {one: member.partitions.get(one) or Progress() for one in partitions}
-        # A consumer that joins again gets a new member id, but goes on fetching over the same connection.
-        for fetched in self._fetchers.values():
+        for fetched in self._fetchers.values():  # the previous owners' connections no longer fetch these for the group
             for partition in gained.intersection(fetched):
                 if fetched[partition].group_id == group_id:
                     del fetched[partition]
+
+    def _take_rejoined(self, context: RequestContext, group_id: str) -> Consumer | None:
+        """Remove and return the former member that has used this connection. It has joined again with a new id."""
+        for key, consumer in self._consumers.items():
+            if consumer.group_id == group_id and context in consumer.connections and consumer.has_left(context.broker):
+                return self._consumers.pop(key)
+        return None
 
     # -- fetches --
 
