@@ -9,15 +9,21 @@ from ottla.client.config.properties import PROPERTIES, canonical_name
 _MIN_SIMILARITY: Final = 0.85
 _OF_OTHER_CLIENTS: Final = frozenset(
     {
+        "bearer.auth.uami.endpoint.url",
+        "commit.interval.ms",
         "message.copy.max.bytes",
         "metadata.max.idle.ms",
         "queue.buffering.max.messages",
         "reconnect.backoff.jitter.ms",
+        "sasl.client.callback.handler.class",
         "sasl.oauthbearer.jwks.endpoint.url",
+        "schema.registry.ssl.protocol",
         "socket.connection.setup.timeout.max.ms",
     }
 )
-"""The properties of the Java client and librdkafka that look like a misspelling of one that Ottla supports."""
+"""Properties that look like a misspelling of one that Ottla supports, but that another client defines."""
+_PREFIX: Final = re.compile(r"((main|restore|global)\.consumer|\w+\.override|(key|value)\.converter|[^.]*)\.")
+"""What programs such as Kafka Streams and Connect put before a property that is meant for one of their clients."""
 
 
 def meant_property(name: str) -> str | None:
@@ -25,7 +31,7 @@ def meant_property(name: str) -> str | None:
     if canonical_name(name) in PROPERTIES or name in _OF_OTHER_CLIENTS:
         return None
     known = [*PROPERTIES, *(alias for row in PROPERTIES.values() for alias in row.aliases)]
-    if name.partition(".")[2] in known:  # meant for another client that reads the file, as in admin.client.id
+    if _PREFIX.sub("", name, count=1) in (*known, *_OF_OTHER_CLIENTS):  # as in admin.client.id
         return None
     spelled = re.sub(r"[_-]", ".", name.lower())
     with_swapped_letters = [one for one in known if sorted(one) == sorted(spelled)]
