@@ -97,10 +97,12 @@ def test_produce_registers_another_unit_only_if_it_is_confirmed(ottla):
 
 @pytest.mark.slow
 def test_a_subject_is_checked_registered_compared_and_shown(ottla):
-    first = ottla("schemas check s order.avsc")
+    missing = ottla("schemas check s order.avsc --force")
+    assert (missing.code, missing.out, "--if-exists" in missing.err) == (1, "", True)
+    first = ottla("schemas check s order.avsc --if-exists")
     assert (first.code, "does not exist" in first.err) == (0, True)
     assert ottla("schemas check s order.avsc --version latest").code == 1
-    assert ottla("schemas check s - --type avro", '"Unknown"').code == 1
+    assert ottla("schemas check s - --type avro --if-exists", '"Unknown"').code == 1
     assert ottla("schemas register s order.avsc").out == "s version 1 registered with id 1\n"
     assert ottla("schemas register s order.avsc").out == "s version 1 exists with id 1\n"
     assert ottla("schemas diff s --file order.avsc --exit-code")[:2] == (0, "")

@@ -1,4 +1,4 @@
-"""Notices a topic's name in place of its subject, for which `schemas check` would call any schema compatible."""
+"""Notices a topic's name in place of its subject, under which no serializer would look for the topic's schemas."""
 
 import asyncio
 import shlex

@@ -257,6 +257,7 @@ def show(
 @click.argument("subject", type=_subject)
 @click.argument("file", type=_SCHEMA_FILE)
 @click.option("--version", type=_version, metavar="N", help="Compare only with this version, which must exist.")
+@click.option("--if-exists", is_flag=True, help="If SUBJECT does not exist, accept any valid schema.")
 @_file_options
 @_normalize_option
 @_common_options
@@ -264,6 +265,7 @@ def check(
     subject: str,
     file: str,
     version: int | str | None,
+    if_exists: bool,
     kind: str | None,
     references: Sequence[str],
     normalize: bool,
@@ -272,16 +274,21 @@ def check(
 ) -> None:
     """Test whether the schema in FILE could be registered under SUBJECT, and exit with 1 if not.
 
-    Nothing is changed. Any valid schema passes for a subject that does not exist yet, unless you give --version.
+    Nothing is changed. A subject that does not exist fails the check too, because its name may be misspelled.
     """
 
     async def verdict_on(registry: RegistryClient, schema: Schema) -> Verdict:
-        if version is not None:
-            await registry.version(subject, version)  # registries accept a missing `latest`
-        elif not await unless_missing(registry.versions(subject)):
+        if not await unless_missing(registry.versions(subject)):
+            if not if_exists:
+                raise Refused(
+                    f"subject {subject!r} does not exist; see `ottla schemas list`, or add --if-exists if this may be "
+                    "its first version"
+                )
             say(f"subject {subject!r} does not exist, so this would be its first version")
             await registry.parse(schema, subject=subject, registered=False)
             return Verdict(True)
+        if version is not None:
+            await registry.version(subject, version)  # registries accept a missing version
         elif await unless_missing(registry.lookup(subject, schema, normalize=normalize)):
             return Verdict(True)  # registering an earlier version again changes nothing
         await check_units(registry, subject, schema, version or LATEST)
