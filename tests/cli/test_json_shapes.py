@@ -38,7 +38,7 @@ WORDS: Final = {
     "topics delete": ("nope",),
     "topics list": ("--sizes",),
     "topics offsets": ("orders", "--at", "-1h"),
-    "produce": ("orders", "{file}"),
+    **dict.fromkeys(("produce", "produce --dry-run"), ("orders", "{file}")),
     "consume": ("orders", "-u", "end", "-q"),
     "sql": ("select * from orders",),
     "export": ("orders", "orders.parquet"),
@@ -195,7 +195,7 @@ def test_json_output_matches_the_declared_shape(
 
 def test_every_command_that_prints_json_declares_its_shape() -> None:
     with_json = {path for path, _ in leaf_commands()} - {"run", "console", "registry", "completion"}
-    assert with_json == SHAPES.keys()
+    assert with_json == {path.removesuffix(" --dry-run") for path in SHAPES}
 
 
 def test_shapes_are_formatted_and_mismatches_are_named() -> None:

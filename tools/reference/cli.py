@@ -11,6 +11,7 @@ import click
 from ottla.cli.common.options import ClientOption
 from ottla.cli.serve.command import serve_parser
 from ottla.client.config.properties import PROPERTIES
+from ottla.inputs.mistakes import Mistake
 from tools.reference.commands import example_lines, leaf_commands
 from tools.reference.json_shapes import LINES, SHAPES, format_shape
 
@@ -52,6 +53,7 @@ def cli_page() -> str:
         + "\n"
         + _serve_section()
         + "".join(_sections())
+        + _mistakes_section()
         + _properties_section()
     )
 
@@ -69,7 +71,13 @@ def _sections() -> Iterator[str]:
         ]
         yield _options([(names, text) for names, text in records if names != "--json"])
         yield _json(path)
+        yield _json(f"{path} --dry-run", "--dry-run --json")
         yield _examples(example_lines(context))
+
+
+def _mistakes_section() -> str:
+    rows = "".join(f"| `{mistake}` | {mistake.value} |\n" for mistake in Mistake)
+    return f"\n## Likely mistakes of produce\n\n| Name for `--allow` | What would happen |\n|---|---|\n{rows}"
 
 
 def _properties_section() -> str:
@@ -114,14 +122,14 @@ def _options(records: Sequence[tuple[str, str]]) -> str:
     return "\n" + "".join(f"* `{names}`: {text}\n" for names, text in records)
 
 
-def _json(path: str) -> str:
+def _json(path: str, options: str = "--json") -> str:
     """Return the wrapped schema of the command's `--json` output."""
     shape = SHAPES.get(path)
     if shape is None:
         return ""
     lines = textwrap.wrap(format_shape(shape), LINE_CHARACTERS, break_long_words=False, break_on_hyphens=False)
     each = ", one object per line" if path in LINES else ""
-    return f"\nWith `--json`{each}:\n\n```text\n" + "\n".join(lines) + "\n```\n"
+    return f"\nWith `{options}`{each}:\n\n```text\n" + "\n".join(lines) + "\n```\n"
 
 
 def _examples(lines: Sequence[str]) -> str:

@@ -139,6 +139,13 @@ SHAPES: Final[dict[str, Shape]] = {
         ],
         "error": "text?",
     },
+    "produce --dry-run": {
+        "topic": "text",
+        "records": "number",
+        "fields": ["text"],
+        "first": {"key": "text?", "value": "text?"},
+        "last": {"key": "text?", "value": "text?"},
+    },
     "consume": {
         **RECORD,
         "key": "any",

@@ -15,6 +15,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
 
+from ottla.inputs.mistakes import Mistake
+
 _log = logging.getLogger("ottla.client.doubts")
 
 
@@ -51,15 +53,20 @@ class Doubts:
         self._way_on = way_on
         self._has_options = has_options
         self._is_forced = is_forced
+        self._allowed: Container[Mistake] | None = None
         self._reported: set[str] = set()
 
-    def report(self, problem: str, kind: str | None = None, *, option: str = "") -> None:
+    def report(
+        self, problem: str, kind: str | None = None, *, option: str = "", name: Mistake = Mistake.CHANGED_VALUE
+    ) -> None:
         """Warn or raise `Doubt`. Within `applied`, that instance decides instead of this one."""
         rule, kind, excused = _APPLIED.get(self), kind or problem, _EXCUSED.get(())
         if option and rule._has_options:
             problem += f"; {option}"
-        if rule._way_on is not None and not (excused is None or kind in excused or problem in excused):
-            raise Doubt(f"{problem} ({rule._way_on})")
+        is_excused = excused is None or kind in excused or problem in excused
+        if rule._way_on is not None and not is_excused and name not in (rule._allowed or ()):
+            way_on = rule._way_on if rule._allowed is None else f"--allow {name} continues anyway"
+            raise Doubt(f"{problem} ({way_on})")
         if kind not in rule._reported:
             rule._reported.add(kind)
             rule._warn(problem)
@@ -78,12 +85,18 @@ _APPLIED: Final[ContextVar[Doubts]] = ContextVar("doubts")
 _EXCUSED: Final[ContextVar[Container[str] | None]] = ContextVar("excused doubts")
 
 
-def doubt(problem: str, kind: str | None = None, *, option: str = "") -> None:
+def doubt(problem: str, kind: str | None = None, *, option: str = "", name: Mistake = Mistake.CHANGED_VALUE) -> None:
     """Report a doubt of the running command or page. Elsewhere, each call logs a warning.
 
-    `option` is a remedy that applies only on the command line, such as "select with --partition".
+    `option` is a remedy that applies only on the command line, such as "select with --partition". `name` is what
+    confirms the doubt in `ottla produce`; its default fits the doubts of the serializers. Other commands ignore it.
     """
-    Doubts().report(problem, kind, option=option)
+    Doubts().report(problem, kind, option=option, name=name)
+
+
+def confirm_by_name(allowed: Container[Mistake]) -> None:
+    """Let the running command pass the doubts with these names, and advise --allow at any other."""
+    _APPLIED.get()._allowed = allowed
 
 
 def doubt_unless_forced(problem: str) -> None:

@@ -6,7 +6,9 @@ import json
 import subprocess
 import uuid
 
+import pyarrow as pa
 import pytest
+from pyarrow import parquet
 
 from ottla.cli.common import input_lines
 from tests.support.process import OTTLA
@@ -66,6 +68,7 @@ def test_files_as_spreadsheets_save_them_give_the_same_records(load, monkeypatch
         ('a,b\n1,2\n3,"4\n5,6\n', "line 3: a quoted cell is never closed", 1),
         ('a,b\n1,"2\n3,"4"\n', "line 2: text follows a closing quote in line 3", 0),
         ("a,b, a\n1,2,3\n", "line 1: 2 columns are named 'a'", 0),
+        (",a\n,1\n", "line 1: column 1 has no name", 0),
         ("a,,b\n1,2,3\n", "line 1: column 2 has no name", 0),
         ("a;b,c\n1;2\n", "choose with --separator", 0),
         ("Orders\na;b\n1;2\n", "--skip-lines", 0),
@@ -195,12 +198,47 @@ def test_options_describe_what_the_file_does_not_show(load):
     assert records == [('{"B":null,"a":"ü"}', '{"a":"ü","b":null}')]
 
 
-@pytest.mark.parametrize(("title", "words", "lines"), [("", [], 1), ("Orders\n", ["--skip-lines", "1"], 2)])
-def test_the_advice_for_an_unnamed_column_loads_every_row(load, title, words, lines):
-    data = title + ",item\n0,tea\n1,cake\n"  # as pandas writes its index
-    assert f"--skip-lines {lines} --columns NAME,..." in load(data, "-i", "csv", *words)[0].err
-    result, records = load(data, "-i", "csv", "--strict", "--skip-lines", str(lines), "--columns", "n,item")
-    assert (result.code, [value for _, value in records]) == (0, ['{"n":"0","item":"tea"}', '{"n":"1","item":"cake"}'])
+@pytest.mark.parametrize("header", [",item\n", '"","item"\n'])
+def test_the_row_labels_of_pandas_and_r_get_a_name(load, header):
+    result, records = load(f"{header}0,tea\n{header}0,cake\n", "-i", "csv")
+    assert (result.code, "line 3 repeats the header" in result.err) == (0, True)
+    assert [value for _, value in records] == ['{"row_label":"0","item":"tea"}', '{"row_label":"0","item":"cake"}']
+
+
+def test_a_table_of_r_with_spaces_loads_and_so_does_the_advice_for_its_row_labels(load):
+    assert load('"town" "n"\n"New York" 9\n', "-i", "csv")[1] == [(None, '{"town":"New York","n":"9"}')]
+    labelled = '"town" "n"\n"1" "Lund" 9\n'
+    assert "--skip-lines 1 --columns NAME,..." in load(labelled, "-i", "csv")[0].err
+    _, records = load(labelled, "-i", "csv", "--skip-lines", "1", "--columns", "id,town,n")
+    assert records == [(None, '{"id":"1","town":"Lund","n":"9"}')]
+
+
+@pytest.mark.parametrize("cells", [['"Best" is too much', "slow"], ['"Open', "slow"], ['"Open', 'a nail of 5"']])
+def test_tab_separated_text_without_quoting_loads_with_the_option_that_is_named(load, cells):
+    text = f"id\treview\n1\t{cells[0]}\n2\t{cells[1]}\n"
+    result, records = load(text, "-i", "csv")
+    assert (result.code, records, "--no-quotes" in result.err) == (1, [], True)
+    assert [json.loads(value)["review"] for _, value in load(text, "-i", "csv", "--no-quotes")[1]] == cells
+
+
+@pytest.mark.parametrize("name", ["stock.csv", "STOCK.TSV"])
+def test_a_csv_file_is_sent_only_if_the_options_leave_one_reading(load, tmp_path, name):
+    (file := tmp_path / name).write_text("id,item\n1,tea\n")
+    result, records = load("", str(file))
+    assert (result.code, records, "--input csv" in result.err, "--input lines" in result.err) == (1, [], True, True)
+    row = '{"id":"1","item":"tea"}'
+    for words, expected in {
+        "--input lines": [(None, "id,item"), (None, "1,tea")],
+        "--key-separator ,": [("id", "item"), ("1", "tea")],
+        "--key-field id": [("1", row)],
+        "--separator ,": [(None, row)],
+    }.items():
+        assert load("", str(file), *words.split()) == ((0, "", ""), expected)
+
+
+def test_a_parquet_file_needs_no_option(load, tmp_path):
+    parquet.write_table(pa.table({"id": [1]}), file := tmp_path / "stock.parquet")
+    assert load("", str(file)) == ((0, "", ""), [(None, '{"id":1}')])
 
 
 def test_a_dropped_column_may_still_be_the_key(load):

@@ -2,10 +2,12 @@
 
 import json
 import re
+import shlex
 from pathlib import Path
 
 import pytest
 
+from ottla.cli.commands.produce import csv_input
 from ottla.cli.common import input_lines
 from tests.cli.harness import Ottla
 
@@ -57,9 +59,14 @@ def test_the_advice_about_lines_above_the_header_loads_every_row_once(load, monk
         ("A-1,tea\nA-2,cake\n", "", "--columns"),
         ("2024,tea\n17,cake\n23,soup\n", "", "--columns"),
         ("4 Mar 2025,rent\n5 Apr 2025,baker\n", "", "--columns"),
-        ("Report,Sales\nitem,cents\ntea,350\ncake,420\n", "", "--skip-lines 1"),
-        ("Account,Checking\nBalance,100.00\nPayee,Value\nrent,5\nbaker,6\n", "", "--skip-lines 2"),
-        ("Exported,2025-12-01\nname,city\nann,Rome\nbob,Oslo\n", "", "--skip-lines 1"),
+        ("1,2,3\n9,4,6\n5,1,7\n", "", "--columns"),
+        ("tea,1,2\ncake,5,3\n", "", "--columns"),
+        ("tea,1,2,3\ncake,4,5,6\n", "", "--columns"),
+        ("Islands,no data,4\nNorth,4.1,5\nEast,3.9,7\n", "", "--columns"),
+        (",tea,3\n5,cake,4\n", "", "--columns"),
+        ("Report,Sales\n\nitem,cents\ntea,350\ncake,420\n", "", "--skip-lines 2"),
+        ("Exported,today,\nname,city,land\nann,Rome,IT\nbob,Oslo,NO\n", "", "--skip-lines 1"),
+        ("name,city\nLee,Ann,Rome\nWu,Bob,Oslo\n", "", "--skip-lines 1 --columns"),
         ("Konto;Giro\nStand;4,32 EUR\nBuchung;Wert\n08.12.2025;200 EUR\n05.12.2025;-6 EUR\n", "", "--skip-lines 2"),
         ("ann,paid\nbob,paid\neve,paid\n", "", "--columns"),
         ("time,depth\ns,m\n1,2\n3,4\n", "", "--skip-lines 2 --columns"),
@@ -73,30 +80,80 @@ def test_a_first_row_that_is_misjudged_stops_the_load(load, text, words, remedy)
     assert (result.code, rows, remedy in result.err) == (1, [], True)
 
 
+def test_a_header_that_is_too_short_gets_no_advice_that_would_skip_a_record(load):
+    result, rows = load("id,price\n1,2,50\n2,3,75\n3,1,20\n", "--force")
+    assert (result.code, rows, re.findall(r"--skip-lines \d+\s*\S*", result.err)) == (
+        1,
+        [],
+        ["--skip-lines 1 --columns"],
+    )
+
+
+def test_a_row_of_units_is_shown_with_an_option_for_each_reading(load):
+    text = "time,water depth\ns,m\n1,2\n3,4\n"
+    refused = load(text)[0].err
+    assert "line 2 (s | m)" in refused
+    assert "header, add --skip-lines 1;" in refused
+    assert "--allow extra-row" in refused
+    _, rows = load(text, *shlex.split(re.search(r"units, add (.*?) \(", refused)[1]))
+    assert rows == [{"time": "1", "water depth": "2"}, {"time": "3", "water depth": "4"}]
+
+
 @pytest.mark.parametrize(
     "text",
     [
         "item,cents\ntea,350\ncake,420\nTotal,770\n",
         "item;euros\ntea;1.000,50\ncake;4,20\nSumme;1.004,70\n\n",
-        "item,euros\ntea,0.1\ncake,0.2\n,0.3\n",
-        "day,cents\n2026-05-04,350\n2026-05-05,420\nGrand total,999\n",
-        "day,cents\n2026-05-04,350\n2026-05-05,420\nClosing balance,999\n",
+        "item,euros\ntea,0.1\ncake,0.2\nAll,0.3\n",
+        "item,sold,price\ntea,4,350\ncake,5,420\nGrand total,9,385\n",
         "item,price\ntea,1.50 EUR\ncake,2.25 EUR\nTotal,3.75 EUR\n",
-        "cents,item\n350,tea\n420,cake\n770,Total sales\n",
+        "cents,item\n350,tea\n420,cake\n770,Total:\n",
         "item,price\ntea,$5\nrefund,($2)\nTotal,$3\n",
-        "item,price\ntea,5\ncake,n/a\nTotal,5\n",
-        "item,share\ntea,40%\ncake,60%\nTotal of all,100%\n",
-        "item,shop,cents\ntea,a,350\ncake,b,420\nTotal:,,999\n",
+        "item,price\ntea,5\ncake,no data\nTotal,5\n",
+        "item,share\ntea,40%\ncake,60%\nSum,100%\n",
     ],
 )
 def test_a_last_row_of_totals_is_not_sent_unless_it_is_confirmed(load, monkeypatch, text):
     monkeypatch.setattr(input_lines, "CHUNK_BYTES", 7)
     result, rows = load(text)
-    assert (result.code, rows, "line 4 looks like a row of totals" in result.err) == (1, [], True)
+    assert (result.code, rows) == (1, [])
+    assert re.search(r"line 4 \(.*\) looks like a row of totals", result.err)
     result, rows = load(text, is_piped=True)
     assert (result.code, len(rows)) == (1, 2)
-    result, rows = load(text, "--no-strict")
+    result, rows = load(text, "--allow", "extra-row")
     assert (result.code, len(rows), result.err.count("totals")) == (0, 5, 1)
+
+
+SALES = "id,item,sold,returned\n1,tea,2,0\n2,cake,7,0\n3,pie,3,0\n"
+
+
+@pytest.mark.parametrize("chunk_bytes", [1, 1000])
+@pytest.mark.parametrize(
+    "footer", ["4,,12,0\n", "6,Everything,12,\n,Average,4,0\n", ",Total,12,0\n\n,,,\nBy Ann,,,\nPage 1,,,\n\n"]
+)
+def test_the_advice_about_totals_leaves_out_exactly_the_footer(load, monkeypatch, footer, chunk_bytes):
+    monkeypatch.setattr(input_lines, "CHUNK_BYTES", chunk_bytes)
+    monkeypatch.setattr(csv_input, "SAMPLE_ROWS", 3)
+    refused, _ = load(SALES + footer)
+    done, rows = load(SALES + footer, *re.search(r"--skip-footer \d+", refused.err)[0].split(), is_piped=True)
+    assert (done, [row["item"] for row in rows]) == ((0, "", ""), ["tea", "cake", "pie"])
+
+
+def test_totals_above_a_skipped_footer_are_still_found(load):
+    text = SALES + ",Total,12,0\nExported on Monday\n"
+    assert "use --skip-footer" in load(text)[0].err
+    assert "add --skip-footer 2" in load(text, "--skip-footer", "1")[0].err
+
+
+def test_totals_below_subtotals_get_no_advice_that_would_leave_the_subtotals_in(load):
+    result, rows = load("item,n\ntea,2\ncake,4\nnorth,6\ntea,2\ncake,1\nsouth,3\nboth,9\n")
+    assert (result.code, rows, "subtotals" in result.err, "--skip-footer" in result.err) == (1, [], True, False)
+
+
+@pytest.mark.parametrize("count", ["4", "9"])
+def test_a_footer_that_is_longer_than_the_table_is_refused(load, count):
+    result, rows = load(SALES, "--skip-footer", count)
+    assert (result.code, rows, "has only 3 rows" in result.err) == (1, [], True)
 
 
 @pytest.mark.parametrize(
@@ -119,7 +176,20 @@ def test_a_last_row_of_totals_is_not_sent_unless_it_is_confirmed(load, monkeypat
         "name,value\nname,Ann\nage,3\n",
         "q1,q2\nyes,no\nno,no\n",
         "a,b,c|d\n1,2,3\n",
-        "item,cents\ntea,1\ncake,2\nTotal,3\n" + "soup,4\n" * 60,
+        "item,cents\ntea,1\ncake,5\nTotal,6\n" + "soup,4\n" * 60,
+        ",item\n0,tea\n1,cake\n2,pie\n3,soup\n",
+        "id,item\n1,tea\n2,cake\n3,pie\n4,soup\n5,jam\n",
+        "item,change\ntea,0.1\ncake,0.2\npie,-0.3\nTotal,0\n",
+        "item,late\ntea,0\ncake,1\npie,0\nsoup,1\n",
+        "item,sold,price\ntea,2,5\ncake,4,1\npie,3,2\nsoup,9,7\n",
+        "item,price\ntea,2.5\ncake,4\npie,1.5\njam,3\nsoup,7\n",
+        "station,0,1,2\nNorth,120,95,41\nSouth,3,0,87\n",
+        "station,0,6,12,18\nNorth,120,95,41,7\nSouth,3,0,87,9\n",
+        "0,1,2\n0.5,1.7,3.1\n0.4,1.6,2.9\n",
+        "town,202552,202601\nLund,12,9\nBern,30,22\n",
+        "Region,Rate 2024\nNorth,4.1\nIslands,no data\nSouth,5.0\nWest,4.4\n",
+        "Region,May,June\nIslands,no data,no data\nSouth,5.0,4.1\nWest,4.4,3.0\n",
+        "n,pred,size\n10,no,big\n12,pred,big\n35,pred,small\n",
         "",
     ],
 )
@@ -130,5 +200,5 @@ def test_a_correct_file_loads_without_a_word(load, text):
 
 def test_a_row_that_is_held_back_as_totals_is_sent_in_its_place_if_others_follow(load, monkeypatch):
     monkeypatch.setattr(input_lines, "CHUNK_BYTES", 1)
-    result, rows = load("item,n\n" + "tea,1\n" * 60 + "Total,60\ncake,2\n", is_piped=True)
-    assert (result.code, [row["item"] for row in rows[-3:]]) == (0, ["tea", "Total", "cake"])
+    result, rows = load("item,n\n" + "tea,1\n" * 60 + "Total,60\n" + "cake,2\n" * 3, is_piped=True)
+    assert (result.code, [row["item"] for row in rows[-5:-2]]) == (0, ["tea", "Total", "cake"])

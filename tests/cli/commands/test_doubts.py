@@ -87,7 +87,8 @@ def test_a_command_stops_at_a_slip_and_changes_nothing(ottla):
     before = state(ottla)
     for command, stdin, remedy in SLIPS:
         stopped = ottla(command, stdin)
-        assert (stopped.code, remedy in stopped.err, "--no-strict" in stopped.err) == (1, True, True), stopped
+        way_on = "--allow " if command.startswith("produce") else "--no-strict"
+        assert (stopped.code, remedy in stopped.err, way_on in stopped.err) == (1, True, True), stopped
     assert state(ottla) == before
 
 

@@ -462,5 +462,5 @@ def test_another_kind_of_file_is_refused(ottla, ottla_broker, content):
 
 def test_parquet_that_is_read_as_lines_is_doubted(ottla):
     parquet.write_table(pa.table({"x": [1]}), "in.parquet")
-    result = ottla("produce", "t", "in.parquet")
+    result = ottla("produce", "t", "in.parquet", "--input", "lines")
     assert (result.code, "with --input parquet" in result.err) == (1, True)

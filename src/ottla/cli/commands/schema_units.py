@@ -4,6 +4,7 @@ from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.model import Schema
 from ottla.inputs.doubts import doubt
+from ottla.inputs.mistakes import Mistake
 from ottla.inputs.wording import some
 from ottla.schemas.compatibility import Level
 from ottla.schemas.model import InvalidSchema, SchemaType
@@ -28,7 +29,8 @@ async def check_units(registry: RegistryClient, subject: str, schema: Schema, ve
         if registered is None and await registry.compatibility(subject) != Level.NONE:
             doubt(
                 f"the schema changes {some(changes)}, so a program that reads one version's records with the other "
-                "version gets wrong values; add a new field instead"
+                "version gets wrong values; add a new field instead",
+                name=Mistake.WRONG_SCHEMA,
             )
     except RegistryUnavailable:
         raise

@@ -14,6 +14,7 @@ from ottla.cli.common.output import Refused, warn
 from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.errors import MessageTooLarge
 from ottla.inputs.doubts import doubt
+from ottla.inputs.mistakes import Mistake
 from ottla.system.system import IS_WINDOWS
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -183,9 +184,15 @@ def _check_first_line(line: bytes, source: str, delimiter: bytes, *, expects_nul
             "(if its lines are binary records, use --encoding binary)"
         )
     if line.startswith(b"PAR1\x15"):
-        doubt(f"{source} is a Parquet file, but is read as lines; `ottla produce` reads its rows with --input parquet")
+        doubt(
+            f"{source} is a Parquet file, but is read as lines; `ottla produce` reads its rows with --input parquet",
+            name=Mistake.WRONG_FORMAT,
+        )
     if delimiter == b"\n" and b"\r" in line.rstrip(b"\r"):
-        doubt(f"{source}, line 1 contains carriage returns; if they end its lines, use --delimiter '\\r'")
+        doubt(
+            f"{source}, line 1 contains carriage returns; if they end its lines, use --delimiter '\\r'",
+            name=Mistake.WRONG_FORMAT,
+        )
 
 
 async def _split(

@@ -14,6 +14,7 @@ from ottla.clock import SystemClock
 from ottla.config.redaction import without_value
 from ottla.inputs import times
 from ottla.inputs.doubts import Doubt, Doubts, Refusal, doubt, one_value_each
+from ottla.inputs.mistakes import Mistake
 lazy from ottla.cli.common.client_config import client_logging, client_properties, load_properties
 lazy from ottla.cli.common.output import warn
 lazy from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
@@ -429,7 +430,7 @@ def parse_headers(pairs: Iterable[str]) -> tuple[tuple[str, bytes | None], ...]:
         if not name:
             raise click.BadParameter(f"expected NAME=VALUE, got {pair!r}")
         if ":" in name and not equals:
-            doubt(f"the header {pair!r} has no value; write NAME=VALUE")
+            doubt(f"the header {pair!r} has no value; write NAME=VALUE", name=Mistake.WRONG_FORMAT)
         headers.append((name, value.encode("utf-8", "surrogateescape") if equals else None))
     return tuple(headers)
 

@@ -13,7 +13,8 @@ from typing import Final
 
 import click
 
-from ottla.cli.commands.produce.csv_input import CsvOptions
+from ottla.cli.commands.produce.csv_parser import CsvOptions
+from ottla.cli.commands.produce.file_types import form_of
 from ottla.cli.commands.produce.options import SchemaOptions, csv_options, schema_options
 from ottla.cli.commands.produce.reading import InputReader, regular_size
 from ottla.cli.commands.produce.report import ProduceReport
@@ -33,10 +34,12 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import DONE, code_of, run, say
 from ottla.cli.common.progress import no_progress, transfer_progress
-from ottla.client.admin.rules import check_written_by_hand
+from ottla.client.admin.rules import harm_if_internal
 from ottla.client.producer.producer import ACKS
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import doubt
+from ottla.inputs.doubts import confirm_by_name, doubt
+from ottla.inputs.mistakes import Mistake
+lazy from ottla.cli.commands.produce.dry_run import dry_run
 lazy from ottla.cli.commands.produce.encoding import NoSchema, load_encoder, local_encoders
 lazy from ottla.cli.commands.produce.replay import Replayer
 lazy from ottla.cli.common.schema_registry import registry_client, registry_url
@@ -58,6 +61,7 @@ _OBJECTS_PER_COLLECTION: Final = 100_000
         "ottla consume orders --until end --json | ottla produce archive --input json",
         "ottla produce orders --input whole picture.png --key picture --json",
         "ottla produce orders orders.csv --input csv --key-field id",
+        "ottla produce orders orders.csv --input csv --dry-run",
         "ottla produce payments orders.csv --input csv --schema order.avsc",
         "ottla produce orders orders.txt --transactional-id loader",
     )
@@ -80,10 +84,8 @@ _OBJECTS_PER_COLLECTION: Final = 100_000
 @click.option(
     "-i",
     "--input",
-    "form",
+    "chosen_form",
     type=click.Choice(["lines", "json", "csv", "parquet", "whole"]),
-    default="lines",
-    show_default=True,
     help="One record per line, per JSON line of `ottla consume --json`, per row of CSV or Parquet, or per whole FILE.",
 )
 @csv_options
@@ -101,6 +103,15 @@ _OBJECTS_PER_COLLECTION: Final = 100_000
 @delimiter_option
 @encoding_option
 @producer_options
+@click.option(
+    "--allow",
+    "allowed",
+    type=click.Choice([str(mistake) for mistake in Mistake]),
+    multiple=True,
+    metavar="NAME",
+    help="Confirm only the likely mistakes of this name, which the error message gives.",
+)
+@click.option("-n", "--dry-run", "is_dry_run", is_flag=True, help="Only check the input, and show what would be sent.")
 @click.option("-q", "--quiet", is_flag=True, help="Do not print the count and rate, or that TOPIC was created.")
 @json_option
 @bootstrap_option
@@ -113,7 +124,7 @@ def produce(
     headers: tuple[str, ...],
     partition: int | None,
     null: str | None,
-    form: str,
+    chosen_form: str | None,
     csv: CsvOptions,
     schemas: SchemaOptions,
     keep_partition: bool,
@@ -122,6 +133,8 @@ def produce(
     transactional_id: str | None,
     delimiter: bytes,
     encoding: str | None,
+    allowed: tuple[str, ...],
+    is_dry_run: bool,
     quiet: bool,
     as_json: bool,
     bootstrap: str,
@@ -129,6 +142,8 @@ def produce(
     """Send records to TOPIC from FILEs or standard input, by default one per line.
 
     Plain JSON lines need no option: each line is a value. --input json is for the output of `consume --json`.
+    A .parquet file needs no --input. A .csv or .tsv file does, unless another option shows how to read it, as
+    --key-field does.
 
     Files are checked first, so nothing is sent if a line is invalid. From a pipe, the earlier lines are sent, and the
     error says how to continue.
@@ -141,8 +156,17 @@ def produce(
     with the schema that it names. A row of Parquet becomes a JSON object that keeps its types, and a file of
     `ottla export` also restores keys, headers, timestamps and tombstones.
     """
+    confirm_by_name({mistake for mistake in Mistake if str(mistake) in allowed})
+    encodes_values = schemas.value or (schemas.proto and (schemas.proto.message or not schemas.proto.key_message))
+    form = chosen_form or form_of(
+        files,
+        needs_fields=bool(key_fields or encodes_values) or csv != CsvOptions(),
+        needs_lines=key_separator is not None or delimiter != b"\n" or encoding == BINARY,
+    )
     if key is not None and re.fullmatch(rb"[\t :;,|=]?", _unescaped(key)):
-        doubt(f"--key gives every record the key {key!r}; to split lines, use --key-separator")
+        doubt(
+            f"--key gives every record the key {key!r}; to split lines, use --key-separator", name=Mistake.WRONG_FORMAT
+        )
     if key_separator == "":
         raise click.BadParameter("the separator must not be empty", param_hint="--key-separator")
     if key_separator is not None and form != "lines":
@@ -156,7 +180,9 @@ def produce(
             raise click.UsageError("--encoding and --null cannot be used with --input parquet")
         require_tables("pyarrow")
     if form != "csv" and csv != CsvOptions(dropped=csv.dropped if form == "parquet" else ()):
-        raise click.UsageError("--separator, --skip-lines, --columns and --drop-column require --input csv")
+        raise click.UsageError(
+            "--separator, --skip-lines, --skip-footer, --no-quotes, --columns and --drop-column require --input csv"
+        )
     if form == "csv" and encoding == BINARY:
         raise click.UsageError("--encoding binary cannot be used with --input csv")
     if key_fields and (key is not None or key_separator is not None):
@@ -193,25 +219,32 @@ def produce(
         source = reader
         # First, so that a missing schema creates no topic.
         if schemas.key or schemas.value or schemas.proto or form == "json":
-            source = replace(reader, conversion=await _conversion(topic, key_fields, schemas, is_json=form == "json"))
+            conversion = await _conversion(topic, key_fields, schemas, is_json=form == "json", registers=not is_dry_run)
+            source = replace(reader, conversion=conversion)
         sender = TopicSender(bootstrap, topic, settings, is_quiet=quiet)
         sender.checks_keys = client_properties().get("partitioner") is None
         if encoding != BINARY and not (schemas.value or schemas.proto):
             sender.plain_value_doubt = await _plain_value_doubt(topic)
-            if form not in ("json", "whole"):  # those can hold the binary records that repair such a topic
-                check_written_by_hand(topic)
+            harm = harm_if_internal(topic, "writing to")
+            if harm and form not in ("json", "whole"):  # those can hold the binary records that repair such a topic
+                doubt(harm, name=Mistake.INTERNAL_TOPIC)
+        inputs = files or ("-",)
+        if is_dry_run:
+            async with sender.only_checking():
+                max_bytes = source.max_input_bytes(sender.max_record_bytes, settings.max_request_size)
+                chunks = source.read(inputs, max_bytes, is_previewed=False)
+                return await dry_run(sender, topic, chunks, source.conversion or Conversion(), as_json=as_json)
         report = ProduceReport(
             sender, topic, skipped=skip_records, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic
         )
         try:
             async with sender:
-                inputs = files or ("-",)
                 max_bytes = source.max_input_bytes(sender.max_record_bytes, settings.max_request_size)
                 with _check_progress(inputs, is_quiet=quiet) as advance:
                     problem = await sender.check_all(source.preview(inputs, max_bytes, advance))
                 if problem is None:
                     send = sender.send_atomically if is_atomic else sender.send_all
-                    problem = await send(source.read(inputs, max_bytes))
+                    problem = await send(source.read(inputs, max_bytes, is_previewed=True))
         except asyncio.CancelledError:
             report.show(is_interrupted=True)
             raise
@@ -247,14 +280,18 @@ def _check_progress(files: Sequence[str], *, is_quiet: bool) -> Iterator[Callabl
         yield start(total_bytes)
 
 
-async def _conversion(topic: str, key_fields: Sequence[str], schemas: SchemaOptions, *, is_json: bool) -> Conversion:
+async def _conversion(
+    topic: str, key_fields: Sequence[str], schemas: SchemaOptions, *, is_json: bool, registers: bool
+) -> Conversion:
     """JSON input may name its own schemas, so it needs no subject, and the registry only if it does name one."""
     local = {} if schemas.proto is None else local_encoders(schemas.proto, schemas.decimal_mark)
     connect, encoders, missing = cache(registry_client), dict(local), {}
     for name, choice in (("key", schemas.key), ("value", schemas.value)):
         if choice is not None:
             try:
-                encoders[name] = await load_encoder(connect(), topic, name, choice, schemas.decimal_mark)
+                encoders[name] = await load_encoder(
+                    connect(), topic, name, choice, schemas.decimal_mark, registers=registers
+                )
             except NoSchema as error:
                 if not is_json or choice.subject is not None:
                     raise

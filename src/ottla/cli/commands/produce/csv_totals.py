@@ -1,99 +1,88 @@
-"""Recognize a row of totals at the end of a CSV file.
+"""Recognize a row of totals in a CSV file.
 
-No single sign is proof: a company may be called Total, and 3 may follow 1 and 2 by chance. So a row counts as totals
-only if it has two of three signs: a label such as `Total`, a number that is the sum of its column, and a shape that the
-other rows do not have. A row with an id or a date of its own, such as `3,Total Recall`, needs more than such a word.
+A word is no proof, since a company may be called Total, and 5 may follow 2 and 3 by chance. So all numbers of the row
+must be sums of at least three rows. With a label, one sum is enough.
 """
 
 import math
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
-from ottla.cli.commands.produce.csv_header import MISSING, kind_of
 from ottla.schemas.numerals import DECIMAL_MARKS, plain_numeral
 
 _LABEL: Final = re.compile(
-    r"\b((sub)?total(s|e|es|t)?|totaal|sum(s|a|e|me|ma)?|som[am]?|somme|(ins)?gesamt\w*|endsumme|celkem|razem|toplam"
-    r"|yhteensä|összesen|итого|всего)\b|合计|总计|合計|총계|합계",
+    r"(grand |sub-?)?(all|total(s|e|es|t)?|totaal|sum(a|me|ma)?|som(a|me)?|(ins)?gesamt(summe)?|celkem|razem|toplam"
+    r"|yhteensä|összesen|итого|всего|合计|总计|合計|총계|합계):?",
     re.IGNORECASE,
 )
-_WHOLE_LABEL: Final = re.compile(
-    rf"((grand|closing|ending|final) )?({_LABEL.pattern}|overall|balance|(end|schluss)?saldo|kontostand):?",
-    re.IGNORECASE,
-)
-_CURRENCY_CODE: Final = re.compile(r"\s[A-Z]{3}$")
-_AROUND_AMOUNTS: Final = " \t\xa0€$£¥%"
-_ROUNDING: Final = 0.0051
+_AMOUNT: Final = re.compile(r"([-−(]?)\+?[€$£¥]?\s?(-?[.,]?\d[\d.,'\s]*?)\s?([€$£¥%]|[A-Z]{3})?\)?")
+"""Such as `5 EUR`, or `($5)`, which is how accountants write -5."""
+_MAX_WORDS: Final = 50
+
+
+class _Sum(NamedTuple):
+    total: float = 0.0
+    last: float = 0.0
+    addends: int = 0  # without zeros
+
+    def plus(self, numbers: list[float]) -> _Sum:
+        addends = self.addends + len(numbers) - numbers.count(0.0)
+        return _Sum(self.total + sum(numbers), numbers[-1], addends) if numbers else self
 
 
 class Totals:
-    """The sums of the rows so far."""
+    """The sums of the rows so far. A column has one for each decimal mark that can read its numbers."""
 
     def __init__(self, width: int) -> None:
-        self._sums = [dict.fromkeys(DECIMAL_MARKS, 0.0) for _ in range(width)]
-        """For each column, its sum with each decimal mark that can read all its cells."""
-        self._is_filled = [True] * width
-        self._previous: list[str] = []
+        self._sums = [dict.fromkeys(DECIMAL_MARKS, _Sum()) for _ in range(width)]
         self._count = 0
 
     def add(self, columns: Sequence[Sequence[str]]) -> None:
         """Add rows, which are given as columns."""
-        if not columns[0]:
-            return
         self._count += len(columns[0])
-        self._previous = [cells[-1].strip() for cells in columns]
-        for index, cells in enumerate(columns):
-            self._is_filled[index] = self._is_filled[index] and all(cells)
-            sums = self._sums[index]
-            if sums:
-                self._sums[index] = {mark: sums[mark] + total for mark, total in _sums(cells, sums).items()}
+        for index, sums in enumerate(self._sums):
+            self._sums[index] = {mark: sums[mark].plus(found) for mark, found in _numbers(columns[index], sums).items()}
 
-    def is_total(self, row: Sequence[str]) -> bool:
-        """Return whether a row, which has not been added, looks like the totals of those that have."""
-        if not self._count:
-            return False
-        cells = [cell.strip() for cell in row]
-        gaps = [index for index, cell in enumerate(cells) if not cell and self._is_filled[index]]
-        texts = [index for index, cell in enumerate(cells) if cell and kind_of(cell) not in ("number", "year")]
-        whole_labels = [index for index in texts if _WHOLE_LABEL.fullmatch(cells[index])]
-        summed = {index for index, sums in enumerate(self._sums) if _is_sum(cells[index], sums)}
-        if (self._previous[0], cells[0]) == ("2", "3"):  # the ids 1 and 2 add up to the next one
-            summed.discard(0)
-        starts_like_a_record = kind_of(cells[0]) is not None and 0 not in summed
-        labels = whole_labels or [index for index in texts if _LABEL.search(cells[index]) and not starts_like_a_record]
-        adds_up = bool(summed)
-        if not labels:
-            return adds_up and self._count > 1 and 0 in gaps and not texts
-        replaces_value = any(kind_of(self._previous[index]) for index in labels)
-        has_only_label = texts == whole_labels and not starts_like_a_record
-        return adds_up or replaces_value or (has_only_label and bool(gaps))
+    def times_counted(self, row: Sequence[str]) -> int:
+        """Return 1 for the totals of the added rows, 2 for totals below subtotals, and 0 for a record."""
+        has_label = any(_LABEL.fullmatch(cell.strip()) for cell in row)
+        for times in (1, 2):
+            matches = self._matches(row, times, min_addends=1 if has_label else times + 1)  # not 5 below 0, 5, 0
+            if any(matches) if has_label else (self._count >= 3 and next(matches, False) and all(matches)):
+                return times
+        return 0
 
-
-def _is_sum(cell: str, sums: dict[str, float]) -> bool:
-    numbers = _sums([cell], sums)
-    return any(sums[mark] and math.isclose(numbers[mark], sums[mark], abs_tol=_ROUNDING) for mark in numbers)
+    def _matches(self, row: Sequence[str], times: int, min_addends: int) -> Iterator[bool]:
+        """Yield whether each number is its column's sum, except for sums of zero and the row's own number."""
+        for index, sums in enumerate(self._sums):
+            verdicts = []
+            for mark, numbers in _numbers([row[index]], sums).items():
+                total, last, addends = sums[mark]
+                first = last - self._count + 1
+                has_counted_up = 2 * total == self._count * (first + last)
+                is_row_number = has_counted_up and (numbers == [last + 1] or (index == 0 and first in (0, 1)))
+                if numbers and abs(total) > 1e-9 and not is_row_number:
+                    is_sum = math.isclose(numbers[0], total / times) or numbers[0] == round(total / times, 2) != 0
+                    verdicts.append(is_sum and addends >= min_addends)
+            if verdicts:
+                yield any(verdicts)
 
 
-def _sums(cells: Sequence[str], marks: Collection[str]) -> dict[str, float]:
-    """Return the sum for each decimal mark with which all cells are numbers. Cells without a value count as zero."""
-    if "," not in marks or "." not in "".join(cells):
-        with suppress(ValueError):
-            return dict.fromkeys(marks, sum(map(float, filter(None, cells))))
-    sums = {}
+def _numbers(cells: Sequence[str], marks: Collection[str]) -> dict[str, list[float]]:
+    """Return the numbers for each mark that can read them. Words such as `no data` are skipped."""
+    if not marks:
+        return {}
+    with suppress(ValueError):
+        numbers = list(map(float, filter(None, cells)))
+        if math.isfinite(sum(numbers)):
+            return {mark: numbers for mark in marks if mark == "." or "." not in "".join(cells)}
+    amounts = list(filter(None, map(_AMOUNT.fullmatch, map(str.strip, cells))))
+    if len(cells) - cells.count("") > 2 * len(amounts) + _MAX_WORDS:
+        return {}  # a column of text is not read again
+    found = {}
     for mark in marks:
-        amounts = filter(None, map(_amount, cells))
         with suppress(ValueError):
-            sums[mark] = sum(float(plain_numeral(amount, mark) or "") for amount in amounts)
-    return sums
-
-
-def _amount(cell: str) -> str:
-    """Return the numeral in a cell such as `5 EUR`, or `($5)`, which is how accountants write -5."""
-    text = cell.strip()
-    if text.casefold() in MISSING:
-        return ""
-    if text.startswith("(") and text.endswith(")"):
-        return "-" + text[1:-1].strip(_AROUND_AMOUNTS)
-    return _CURRENCY_CODE.sub("", text).strip(_AROUND_AMOUNTS)
+            found[mark] = [float(plain_numeral(one[2], mark) or "") * (-1 if one[1] else 1) for one in amounts]
+    return found

@@ -1,11 +1,13 @@
 """Encode the keys and values of `ottla produce` with schemas from a registry."""
 
+import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cache, lru_cache
+from contextlib import suppress
+from functools import cache, lru_cache, partial
 from typing import Any, Final, cast
 
 from ottla.cli.commands.produce.cells import CellReader, Numbers, PointUsage
-from ottla.cli.commands.produce.csv_input import QuotedEmpty
+from ottla.cli.commands.produce.csv_parser import QuotedEmpty
 from ottla.cli.commands.produce.json_input import load_line
 from ottla.cli.commands.produce.options import SchemaChoice
 from ottla.cli.commands.schema_units import check_units
@@ -13,12 +15,14 @@ from ottla.cli.common.local_proto import load_messages
 from ottla.cli.common.options import ProtoOptions
 from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_registry import read_schema, split_version, using
-from ottla.client.registry.client import RegistryClient, load_shape
+from ottla.client.registry.client import RegistryClient, load_shape, unless_missing
 from ottla.client.registry.errors import RegistryError
+from ottla.client.registry.model import Schema
 from ottla.client.registry.serializers import Encoding, RegistrySerializer
 from ottla.inputs.doubts import Doubt, doubt
+from ottla.inputs.mistakes import Mistake
 from ottla.schemas.json_text import shown
-from ottla.schemas.model import ABSENT, ParsedSchema, SchemaType
+from ottla.schemas.model import ABSENT, InvalidValue, ParsedSchema, SchemaType
 from ottla.schemas.shapes import Kind, Shape, shape_of
 from ottla.schemas.wire import frame
 
@@ -33,13 +37,14 @@ type Columns = Mapping[str, Sequence[str | None]]
 class SchemaEncoder:
     """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match.
 
-    `schema` is its type and its parsed form. `rivals` are the other messages of a Protobuf schema, if the user has not
-    chosen one.
+    `decode` inverts `encoding`. `schema` is its type and its parsed form. `rivals` are the other messages of a
+    Protobuf schema, if the user has not chosen one.
     """
 
     def __init__(
         self,
         encoding: Callable[[Any], bytes],
+        decode: Callable[[bytes], Any],
         schema: tuple[SchemaType, ParsedSchema],
         shape: Shape,
         decimal_mark: str | None,
@@ -50,6 +55,7 @@ class SchemaEncoder:
         self.encoding, self.schema = encoding, schema
         self.is_scalar = bool(shape.kinds) and Kind.STRUCTURE not in shape.kinds
         """Whether the schema takes neither records nor arrays."""
+        self._decode = decode
         self._rivals = rivals
         self._is_key = is_key
         self._shape = shape
@@ -59,6 +65,12 @@ class SchemaEncoder:
         self._reader = cache(self._new_reader)
         self._whole = self._reader(None, Numbers(decimal_mark))
         self._is_timestamp = bool(shape.kinds & (Kind.MILLISECONDS | Kind.MICROSECONDS)) and not self._whole.takes_text
+
+    def as_json(self, data: bytes) -> str | None:
+        """Return what a consumer would decode, or None for bytes that this encoder has not written."""
+        with suppress(InvalidValue):
+            return json.dumps(self._decode(data), ensure_ascii=False, separators=(",", ":"))
+        return None
 
     def from_json(self, text: str) -> bytes:
         """Encode a JSON document."""
@@ -162,7 +174,7 @@ class SchemaEncoder:
                     raise Doubt(usage.problem, value=value)
         except Doubt as found:
             place = "" if column is None else f"column {shown(column)}: "
-            doubt(f"{place}{found}", place or "cells")
+            doubt(f"{place}{found}", place or "cells", name=Mistake.CHANGED_VALUE)
             value = found.value
         if self._is_key and self.schema[0] is SchemaType.JSON and isinstance(value, float):
             return load_line(reader.key_text(text))  # JSON would store 7 and 7.0 as two keys
@@ -181,7 +193,8 @@ class SchemaEncoder:
         if fitting:
             doubt(
                 f"values are written as the schema's first message, {self._shape.name}, but they have the fields of "
-                f"{fitting[0]}; name the intended one with --message"
+                f"{fitting[0]}; name the intended one with --message",
+                name=Mistake.WRONG_SCHEMA,
             )
         self._rivals = ()
 
@@ -218,15 +231,24 @@ class NoSchema(Refused):
 
 
 async def load_encoder(
-    registry: RegistryClient, topic: str, name: str, choice: SchemaChoice, decimal_mark: str | None
+    registry: RegistryClient, topic: str, name: str, choice: SchemaChoice, decimal_mark: str | None, *, registers: bool
 ) -> SchemaEncoder:
-    """Register or find the schema for "key" or "value". Raises `Refused`."""
+    """Find the schema for "key" or "value". A new one is registered or, without `registers`, only checked.
+
+    Raises `Refused`.
+    """
     async with using(registry):
-        return await _load_encoder(registry, topic, choice, decimal_mark, is_key=name == "key")
+        return await _load_encoder(registry, topic, choice, decimal_mark, is_key=name == "key", registers=registers)
 
 
 async def _load_encoder(
-    registry: RegistryClient, topic: str, choice: SchemaChoice, decimal_mark: str | None, *, is_key: bool
+    registry: RegistryClient,
+    topic: str,
+    choice: SchemaChoice,
+    decimal_mark: str | None,
+    *,
+    is_key: bool,
+    registers: bool,
 ) -> SchemaEncoder:
     subject, version = split_version(choice.subject or f"{topic}-{'key' if is_key else 'value'}")
     schema = None if choice.file is None else read_schema(choice.file, choice.kind)
@@ -238,7 +260,10 @@ async def _load_encoder(
         registry, schema, subject=subject, version=version, message=choice.message, from_json=True
     )
     try:
-        encoding = await serializer.prepare(topic, is_key=is_key)
+        if schema is None or registers:
+            encoding = await serializer.prepare(topic, is_key=is_key)
+        else:
+            encoding = await _unregistered_encoding(registry, subject, schema, choice.message)
     except RegistryError as error:
         if not error.is_not_found or schema is not None:
             raise
@@ -252,14 +277,38 @@ async def _load_encoder(
     others = [] if choice.message or is_key else parsed.message_names(nested=False)[1:_MAX_MESSAGES]
     rivals = [await load_shape(registry, encoding.schema, subject, f".{name}") for name in others]
     shape = await load_shape(registry, encoding.schema, subject, choice.message)
-    return SchemaEncoder(encoding, (encoding.schema.type, parsed), shape, decimal_mark, rivals, is_key=is_key)
+    decode = partial(_decode, encoding.schema_id, parsed)
+    return SchemaEncoder(encoding, decode, (encoding.schema.type, parsed), shape, decimal_mark, rivals, is_key=is_key)
+
+
+async def _unregistered_encoding(
+    registry: RegistryClient, subject: str, schema: Schema, message: str | None
+) -> Encoding:
+    """Return an encoding for a dry run. Raises `Refused` if the registry would not accept the schema."""
+    parsed = await registry.parse(schema, subject=subject, registered=False)
+    is_known = await unless_missing(registry.lookup(subject, schema)) is not None
+    verdict = None if is_known else await unless_missing(registry.check(subject, schema))
+    if verdict is not None and not verdict.is_compatible:
+        raise Refused(f"the schema is not compatible with {subject}: {'; '.join(verdict.messages)}")
+    return Encoding(subject, 0, schema, partial(parsed.encode, from_json=True, message=message))
+
+
+def _decode(schema_id: int, parsed: ParsedSchema, data: bytes) -> Any:
+    prefix = frame(schema_id, b"")
+    if not data.startswith(prefix):
+        raise InvalidValue("the data has another schema")
+    return parsed.decode(data.removeprefix(prefix), as_json=True)
 
 
 def local_encoders(proto: ProtoOptions, decimal_mark: str | None) -> dict[str, SchemaEncoder]:
     """Return the encoders that --proto selects for "key" and "value". Raises `click.ClickException`."""
     return {
         name: SchemaEncoder(
-            one.encode, (one.source.type, one.parsed), shape_of(one.source, one.parsed, f".{one.name}"), decimal_mark
+            one.encode,
+            one.decode,
+            (one.source.type, one.parsed),
+            shape_of(one.source, one.parsed, f".{one.name}"),
+            decimal_mark,
         )
         for name, one in load_messages(proto).items()
     }

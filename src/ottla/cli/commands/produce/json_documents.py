@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Final
 
 from ottla.inputs.doubts import doubt
+from ottla.inputs.mistakes import Mistake
 
 _ARRAY_OF_OBJECTS: Final = re.compile(rb'\s*\[\s*(\{\s*("|$)|$)')
 """A line of a log, such as `[main] started`, does not match."""
@@ -49,16 +50,20 @@ class JsonStart:
         if not start:
             return
         if self.may_be_array and not start[0].rstrip().endswith(b"]"):
-            doubt(f"each line would be a record, but {self.array_advice}")
+            doubt(f"each line would be a record, but {self.array_advice}", name=Mistake.WRONG_FORMAT)
         elif self.may_be_array and is_whole and len(start) == 1 and _has_several_elements(start[0]):
-            doubt(f"{self.array_advice}; to send it as one record, use --input whole")
+            doubt(f"{self.array_advice}; to send it as one record, use --input whole", name=Mistake.WRONG_FORMAT)
         elif len(start) == 2 and _is_split_object(*start):
             doubt(
                 f"each line would be a record, but {self._source} starts with a JSON object on several lines; send it "
-                "as one record with --input whole, or put each object on one line with `jq -c .`"
+                "as one record with --input whole, or put each object on one line with `jq -c .`",
+                name=Mistake.WRONG_FORMAT,
             )
         elif _CONSUMED_RECORD.match(start[0]):
-            doubt(f"{self._source}: whole lines of `consume --json` would be the values; see --input json")
+            doubt(
+                f"{self._source}: whole lines of `consume --json` would be the values; see --input json",
+                name=Mistake.WRONG_FORMAT,
+            )
 
 
 def _first_two(lines: list[bytes]) -> list[bytes]:

@@ -11,6 +11,7 @@ from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
 from ottla.cli.common.output import Refused
 from ottla.config.values import INT32_MAX
 from ottla.inputs.doubts import doubt
+from ottla.inputs.mistakes import Mistake
 from ottla.inputs.times import doubt_about
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.record import Headers
@@ -104,7 +105,11 @@ class JsonParser:
             and not is_copy
             and (problem := doubt_about(str(timestamp_ms)))
         ):
-            doubt(f"{where}: timestamp_ms {timestamp_ms} {problem}; retention depends on it", "timestamp_ms")
+            doubt(
+                f"{where}: timestamp_ms {timestamp_ms} {problem}; retention depends on it",
+                "timestamp_ms",
+                name=Mistake.CHANGED_VALUE,
+            )
         record = DecodedRecord(
             where,
             _bytes(fields, "key") if "key" in fields or "key_base64" in fields else self._key,
@@ -143,7 +148,7 @@ class JsonParser:
                 fields[name] = compact(fields[name])  # a decoded string is a value, not the text of a document
             else:
                 problem = f"the {name} is sent as JSON, not with the schema in {label}; set --registry to encode it"
-                doubt(f"{where}: {problem}, or remove {label}", label)
+                doubt(f"{where}: {problem}, or remove {label}", label, name=Mistake.WRONG_SCHEMA)
         return schemas
 
     def _header(self, parsed: object, where: str) -> tuple[str, bytes | None]:
@@ -159,7 +164,11 @@ class JsonParser:
 def _check_known(fields: dict[str, object], known: Set[str], where: str, remedy: str) -> None:
     if unknown := fields.keys() - known:
         names, expected = ", ".join(map(repr, sorted(unknown)[:20])), ", ".join(sorted(known))
-        doubt(f"{where}: the fields {names} are unknown, and would be lost; expected {expected}; {remedy}", remedy)
+        doubt(
+            f"{where}: the fields {names} are unknown, and would be lost; expected {expected}; {remedy}",
+            remedy,
+            name=Mistake.LOST_FIELDS,
+        )
 
 
 def load_line(text: str, *, verbatim: bool = False) -> Any:

@@ -18,6 +18,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt
+from ottla.inputs.mistakes import Mistake
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.hashing import partition_for_key
 from ottla.schemas.json_text import shown
@@ -74,12 +75,13 @@ class KeyPlacement:
         if self._partitioners:
             remedy = f"to place keys as the topic's producers do, add -X partitioner={self._partitioners[0]}"
         else:
-            remedy = "name the key's partition with --partition or --keep-partition, or use `ottla erase`"
+            remedy = "name the key's partition with --partition or --keep-partition, or use `ottla topics erase`"
         doubt(
             f"{record.where}: the key {shown(key.decode(errors='replace'))} {place} of {self._topic}, but the record "
             f"would go to partition {ours}, where it does not {'delete' if is_tombstone else 'replace'} the earlier "
             f"value; {remedy}; to keep this placement, add -X partitioner={DEFAULT_PLACEMENT}",
             "misplaced keys",
+            name=Mistake.MISSED_KEY,
         )
 
     async def _sample(self) -> None:

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple, cast
 
 import click
 
-from ottla.cli.commands.produce.csv_input import CsvOptions
+from ottla.cli.commands.produce.csv_parser import CsvOptions
 from ottla.cli.common.options import ProtoOptions, proto_options, registry_option, schema_type_option, with_options
 lazy from ottla.cli.common.client_config import is_given
 
@@ -30,16 +30,24 @@ class SchemaOptions(NamedTuple):
 
 
 def csv_options[F: Callable[..., Any]](command: F) -> F:
-    """Add --separator, --skip-lines, --columns and --drop-column, passed as `csv`."""
+    """Add the options that describe a CSV file, passed as `csv`."""
 
     @wraps(command)
     def invoke(
-        *, separator: str | None, skip_lines: int, columns: str | None, dropped: tuple[str, ...], **arguments: Any
+        *,
+        separator: str | None,
+        skip_lines: int,
+        skip_footer: int,
+        no_quotes: bool,
+        columns: str | None,
+        dropped: tuple[str, ...],
+        **arguments: Any,
     ) -> Any:
         separator = "\t" if separator in (r"\t", "tab") else separator
         if separator is not None and (len(separator) != 1 or separator in '"\r\n'):
             raise click.BadParameter(f"expected one character, got {separator!r}", param_hint="--separator")
-        csv = CsvOptions(separator, skip_lines, None if columns is None else columns.split(","), dropped)
+        names = None if columns is None else columns.split(",")
+        csv = CsvOptions(separator, skip_lines, skip_footer, has_quotes=not no_quotes, columns=names, dropped=dropped)
         return command(csv=csv, **arguments)
 
     options = (
@@ -49,6 +57,14 @@ def csv_options[F: Callable[..., Any]](command: F) -> F:
         click.option(
             "--skip-lines", type=click.IntRange(min=0), default=0, metavar="N", help="Lines above the CSV header."
         ),
+        click.option(
+            "--skip-footer",
+            type=click.IntRange(min=0),
+            default=0,
+            metavar="N",
+            help="Leave out the last N rows of each CSV file that are not empty.",
+        ),
+        click.option("--no-quotes", is_flag=True, help="A quote in a CSV cell is an ordinary character."),
         click.option("--columns", metavar="NAME,...", help="The names for CSV that has no header."),
         click.option("--drop-column", "dropped", multiple=True, metavar="NAME", help="Leave a column out of values."),
     )

@@ -19,6 +19,7 @@ from ottla.cli.commands.produce.record_columns import check_record_columns
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import Refused
 from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.mistakes import Mistake
 from ottla.inputs.times import IMPLAUSIBLE
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 from ottla.tables.errors import Unfit
@@ -98,9 +99,15 @@ class ParquetInput:
         added = ", ".join(repr(name) for name in self._fields if name not in ("value", *hashes))
         if self._has_fields and hashes:  # without their bytes, they cannot be told from fields of these names
             options = " ".join(f"--drop-column {name}" for name in hashes)
-            doubt(f"{source}: an export's hashes are sent as fields if its raw bytes were removed; add {options}")
+            doubt(
+                f"{source}: an export's hashes are sent as fields if its raw bytes were removed; add {options}",
+                name=Mistake.CHANGED_VALUE,
+            )
         if not self._has_fields and added:
-            doubt(f"{source}: the column 'value' holds the whole values, so these columns are not sent: {added}")
+            doubt(
+                f"{source}: the column 'value' holds the whole values, so these columns are not sent: {added}",
+                name=Mistake.LOST_FIELDS,
+            )
 
     def _check_added_nulls(self, schema: pa.Schema) -> None:
         paths = [path for path in ambiguous_fields(pa.struct(schema)) if path[0] not in self._dropped]
@@ -108,7 +115,8 @@ class ParquetInput:
             doubt(
                 f"{self._common.where}: {'.'.join(paths[0])!r} was null in some records and absent from others, "
                 "and is sent as null in both; to keep the difference, export again with "
-                f"{options_for({path[:-1] for path in paths})}"
+                f"{options_for({path[:-1] for path in paths})}",
+                name=Mistake.CHANGED_VALUE,
             )
 
     def _without_stale_bytes(self, batch: pa.RecordBatch, first: int) -> pa.RecordBatch:
@@ -129,21 +137,26 @@ class ParquetInput:
                 with only_warning():  # most files are not edited
                     doubt(
                         f"{source}: the bytes in {name} are sent, but cannot be compared with the decoded {part}s; "
-                        f"if you have edited those, remove the column {name} from the file"
+                        f"if you have edited those, remove the column {name} from the file",
+                        name=Mistake.CHANGED_VALUE,
                     )
             if part == "value" and (unfit := [at for at in edited if errors[at]]):
                 problem = "has an _error and was edited, so it is sent from its columns, without what did not fit them"
-                doubt(f"{source}, row {first + min(unfit)} {problem}", problem)
+                doubt(f"{source}, row {first + min(unfit)} {problem}", problem, name=Mistake.LOST_FIELDS)
             if edited and not self._is_export and name not in self._dropped:  # it may be another tool's column
                 doubt(
                     f"{source}: {name} is sent as null where it differs from the decoded columns, as it does in an "
-                    "edited export; to send its bytes, rename the column"
+                    "edited export; to send its bytes, rename the column",
+                    name=Mistake.LOST_FIELDS,
                 )
             if edited:
                 batch = _with_nulls(batch, [name, CHECK_COLUMNS[part], "_error"], edited)
         removed = " and ".join(name for name in RAW_COLUMNS.values() if name not in names)
         if self._is_export and removed and any(errors):
-            doubt(f"{source} lacks {removed}, so rows with an _error can lose what did not fit their columns")
+            doubt(
+                f"{source} lacks {removed}, so rows with an _error can lose what did not fit their columns",
+                name=Mistake.LOST_FIELDS,
+            )
             batch = batch.drop_columns("_error")
         return batch
 

@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import BinaryIO, Final
 
-from ottla.cli.commands.produce.csv_input import CsvOptions, CsvRows, read_rows
+from ottla.cli.commands.produce.csv_input import CsvRows, read_rows
+from ottla.cli.commands.produce.csv_parser import CsvOptions
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun, runs_of
 from ottla.cli.commands.produce.json_documents import JsonStart
 from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
@@ -21,6 +22,7 @@ from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused, count_text
 from ottla.errors import MessageTooLarge
 from ottla.inputs.doubts import Doubt, doubt
+from ottla.inputs.mistakes import Mistake
 from ottla.records.record import Headers
 lazy from ottla.cli.commands.produce.parquet_input import ParquetInput
 
@@ -67,12 +69,15 @@ class InputReader:
                     advance(position - reported)
                     reported = position
 
-    async def read(self, files: Sequence[str], max_bytes: int) -> AsyncIterator[Iterable[InputRun]]:
-        """Yield the records, after `preview`. Raises `Refused` or `MessageTooLarge` after the last valid one."""
+    async def read(
+        self, files: Sequence[str], max_bytes: int, *, is_previewed: bool
+    ) -> AsyncIterator[Iterable[InputRun]]:
+        """Yield the records. Raises `Refused` or `MessageTooLarge` after the last valid one."""
         skipper = _Skipper(self.skip_records)
         for file in files:
             with _opened(file) as (stream, source):
-                async for records in self._read_stream(stream, source, max_bytes, is_checked=_is_regular(file)):
+                is_checked = is_previewed and _is_regular(file)
+                async for records in self._read_stream(stream, source, max_bytes, is_checked=is_checked):
                     yield skipper.rest_of(records)
         if skipper.remaining:
             found = count_text(self.skip_records - skipper.remaining, "record")
@@ -179,7 +184,11 @@ class InputReader:
                     return None
                 raise Refused(f"{where}: no key separator {self.key_separator.decode(errors='replace')!r} found")
             if key.count(b"{") > key.count(b"}") and key.lstrip(b"[{ ").startswith(b'"'):
-                doubt(f"{where}: the key separator cuts a JSON object in two; see --key-field", "key separator")
+                doubt(
+                    f"{where}: the key separator cuts a JSON object in two; see --key-field",
+                    "key separator",
+                    name=Mistake.WRONG_FORMAT,
+                )
         return InputRecord(where, key, None if value == self.null else value, self.headers, self.partition)
 
 

@@ -4,6 +4,7 @@ import shlex
 from collections.abc import Collection, Sequence
 
 from ottla.inputs.doubts import doubt
+from ottla.inputs.mistakes import Mistake
 from ottla.tables.names import CHECK_COLUMNS, RESERVED
 
 
@@ -20,5 +21,6 @@ def check_record_columns(source: str, columns: Collection[str], dropped: Sequenc
     doubt(
         f"{source} looks like an export, but its columns for the record itself would become fields of each value; add "
         f"{' '.join(options)} (only an unconverted Parquet file of `ottla export` also restores headers, timestamps "
-        "and tombstones)"
+        "and tombstones)",
+        name=Mistake.LOST_FIELDS,
     )

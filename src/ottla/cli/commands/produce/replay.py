@@ -17,6 +17,7 @@ from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.registry.serializers import Encoding
 from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.mistakes import Mistake
 from ottla.inputs.times import IMPLAUSIBLE
 from ottla.schemas.json_text import load_value
 from ottla.schemas.model import ParsedSchema
@@ -88,7 +89,8 @@ async def _choose(registry: RegistryClient, name: str, subject: str, writer: Wri
     if latest := await unless_missing(registry.version(subject)):
         doubt(
             f"subject {subject!r} lacks the input's schema {writer.id}, so its version {latest.version} is used; "
-            f"confirm with {'--key-subject' if name == 'key' else '--subject'} {subject}:latest"
+            f"confirm with {'--key-subject' if name == 'key' else '--subject'} {subject}:latest",
+            name=Mistake.WRONG_SCHEMA,
         )
         return latest.id, latest.schema
     if named is None:

@@ -3,15 +3,17 @@
 import asyncio
 import shlex
 from collections.abc import AsyncIterator, Iterable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final, Self
 
+from ottla.acls import Operation
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.cli.commands.produce.topic_rules import TOPIC_DEFAULTS, TopicRules
-from ottla.cli.common.options import cluster_settings
+from ottla.cli.common.options import MAX_PARTITIONS, cluster_settings
 from ottla.cli.common.output import SHUTDOWN_SECONDS, Refused, count_text, say, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
+from ottla.client.admin.controller import only
 from ottla.client.errors import CommitOutcomeUnknown
 from ottla.client.producer.producer import Producer, ProducerSettings, enqueue_many, wait_notice
 from ottla.errors import (
@@ -25,8 +27,10 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.inputs.doubts import Doubt, doubt
+from ottla.inputs.mistakes import Mistake
 from ottla.inputs.times import ExactTime, format_time
 lazy from ottla.cli.commands.produce.key_placement import KeyPlacement
+lazy from ottla.cli.common.dry_runs import topic_denials
 lazy from ottla.search.decoding import may_name_schema
 
 AUTO_CREATE_TIMEOUT_MS: Final = 900
@@ -90,16 +94,46 @@ class TopicSender:
     async def __aexit__(self, *exception: object) -> None:
         await self._connections.aclose()
 
+    @asynccontextmanager
+    async def only_checking(self) -> AsyncIterator[None]:
+        """Prepare for `check_all` without starting the producer, which would create the topic or fence another run."""
+        async with self._admin as admin:
+            try:
+                self._partition_count = len((await admin.describe_topic(self._topic)).partitions)
+            except UnknownTopicOrPartition:
+                await self._check_new_topic(admin)
+            else:
+                await self._load_rules(admin)
+                if denials := await topic_denials(admin, [self._topic], Operation.WRITE):
+                    raise denials[self._topic]
+            yield
+
+    async def _check_new_topic(self, admin: Admin) -> None:
+        """Predict the topic's automatic creation, as far as the user may read the broker's settings."""
+        broker = ConfigResource.broker((await admin.describe_cluster()).brokers[0].node_id)
+        settings: dict[str, str | None] = {}
+        with suppress(KafkaError):
+            entries = only(await admin.describe_configs([broker], ["auto.create.topics.enable", "num.partitions"]))
+            settings = {name: entry.value for name, entry in entries.items()}
+        if settings.get("auto.create.topics.enable") == "false":
+            raise self._missing_topic()
+        self._partition_count = int(settings.get("num.partitions") or MAX_PARTITIONS)
+        self.checks_keys = False
+        say(f"topic {self._topic!r} does not exist yet, so the records are not compared with its limits")
+
+    def _missing_topic(self) -> Refused:
+        return Refused(
+            f"topic {self._topic!r} does not exist and was not created automatically; "
+            f"try: ottla topics create {shlex.quote(self._topic)}"
+        )
+
     async def _check_topic(self) -> None:
         with suppress(UnknownTopicOrPartition):
             await self.producer.partitions_of(self._topic, patience_ms=AUTO_CREATE_TIMEOUT_MS)
         try:  # a slow response to the request that created the topic may have used up the timeout
             self._partition_count = len(await self.producer.partitions_of(self._topic, patience_ms=0))
         except UnknownTopicOrPartition:
-            raise Refused(
-                f"topic {self._topic!r} does not exist and was not created automatically; "
-                f"try: ottla topics create {shlex.quote(self._topic)}"
-            ) from None
+            raise self._missing_topic() from None
 
     async def _load_rules(self, admin: Admin) -> bool:
         """Return whether the topic is known to be missing."""
@@ -162,7 +196,7 @@ class TopicSender:
             raise error
         if str(self._settings.acks) == "0" and not self._rules.is_known and self._rules.may_reject(record):
             problem = "the topic may reject this record, which acks=0 does not report; use --acks all"
-            doubt(f"{record.where}: {problem}", problem)
+            doubt(f"{record.where}: {problem}", problem, name=Mistake.SILENT_LOSS)
         if self._placement is not None:
             self._placement.check(record)
         if self.plain_value_doubt is not None:
@@ -172,12 +206,13 @@ class TopicSender:
                 f"{record.where}: the record's time, {format_time(record.timestamp_ms)}, is already past the retention "
                 f"of {self._topic} (retention.ms={self._rules.retention_ms}), so the broker may delete such records "
                 "within minutes; raise retention.ms, or send them without their timestamps",
-                "timestamp_ms",  # a time in seconds was already reported as this kind
+                "timestamp_ms",
+                name=Mistake.EARLY_DELETION,  # a time in seconds was already reported as this kind
             )
 
     def _check_schema_id(self, record: InputRecord, problem: str) -> None:
         if record.value is not None and not may_name_schema(record.value, record.headers, is_key=False):
-            doubt(problem)
+            doubt(problem, name=Mistake.WRONG_SCHEMA)
             self.plain_value_doubt = None
 
     def _check_total_size(self, size_bytes: int, partition_count: int) -> None:
@@ -185,7 +220,8 @@ class TopicSender:
             doubt(
                 f"the records have {size_bytes:,} bytes, but {self._topic} keeps only retention.bytes="
                 f"{self._rules.retention_bytes} for each partition, so the broker would delete the first ones within "
-                "minutes; raise retention.bytes"
+                "minutes; raise retention.bytes",
+                name=Mistake.EARLY_DELETION,
             )
 
     async def send_all(self, chunks: AsyncIterator[Iterable[InputRun]]) -> Refused | KafkaError | None:
