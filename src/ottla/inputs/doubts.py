@@ -100,13 +100,15 @@ def confirm_by_name(allowed: Container[Mistake]) -> None:
 
 
 def doubt_unless_forced(problem: str) -> None:
-    """Report a doubt that only a command's --force confirms. Where there is no such option, raise `Refusal`."""
+    """Report a doubt that only a command's --force confirms. Where there is no such option, raise `Refusal`.
+
+    With --force there is no warning, because that is the documented way to make such a change.
+    """
     rule = _APPLIED.get(None)
     if rule is None or not rule._has_options:
         raise Refusal(problem)
     if not rule._is_forced:
         raise Doubt(f"{problem} (--force continues anyway)")
-    rule.report(problem)
 
 
 def one_value_each(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
