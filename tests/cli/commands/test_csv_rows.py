@@ -139,6 +139,12 @@ def test_the_advice_about_totals_leaves_out_exactly_the_footer(load, monkeypatch
     assert (done, [row["item"] for row in rows]) == ((0, "", ""), ["tea", "cake", "pie"])
 
 
+@pytest.mark.parametrize("footer", ["Notes\nOne\nTwo\nThree\nFour\n", "Exported by,Ann\nChecked by,Bob\n"])
+def test_a_footer_of_several_lines_is_not_taken_for_the_table(load, footer):
+    refused = load(SALES + footer)[0].err
+    assert ("--skip-footer" in refused, re.findall(r"--skip-lines \d", refused)) == (True, [])
+
+
 def test_totals_above_a_skipped_footer_are_still_found(load):
     text = SALES + ",Total,12,0\nExported on Monday\n"
     assert "use --skip-footer" in load(text)[0].err

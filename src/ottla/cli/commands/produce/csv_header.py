@@ -58,12 +58,13 @@ def check_title(source: str, first: Line, rows: Sequence[Line]) -> None:
     tables = [
         (sum(one.fits(row) for one in rows[index + 1 :]), row)
         for index, (row, next_row) in enumerate(pairwise(rows))
-        if not row.fits(first) and next_row.fits(row)
+        if row.width > 1 and not row.fits(first) and next_row.fits(row)
     ]
     if not tables:
         return
-    _, row = max(tables, key=itemgetter(0))
-    if not _is_data(row, [one for one in rows if one.number > row.number]):
+    count, row = max(tables, key=itemgetter(0))
+    is_footer = count < sum(one.fits(first) for one in rows if one.number < row.number)
+    if not is_footer and not _is_data(row, [one for one in rows if one.number > row.number]):
         raise Refused(
             f"{row.where(source)} has {count_text(row.width, 'cell')}, but line {first.number} is taken as the header "
             f"and has {first.width}; if line {row.number} is the header, leave out the title with --skip-lines "
