@@ -8,6 +8,9 @@ from ottla.inputs.doubts import Doubts
 from ottla.tables import read_topic
 from ottla.tables.printing import json_texts
 from ottla.tables.queries import sql
+from ottla.tables.queries.topics import QueryTopics, Selection
+from ottla.tables.sampling import ScanOptions
+from ottla.tables.scan import TopicScan
 
 
 @pytest.fixture
@@ -46,11 +49,16 @@ def ask(tmp_path, warned):
 
     def ask(topic, text, **options):
         warned.clear()
-        with (
-            Doubts(warned.append).applied(),
-            sql.query(text, lambda _: topic.scan(widens=True, **options), (), str(tmp_path)) as (_, batches),
-        ):
-            rows = [row for columns in batches for row in zip(*map(json_texts, columns), strict=True)]
+        chosen = ScanOptions(sample=1, widens=True, is_for_analysis=True, **options)
+        topics = QueryTopics(
+            lambda name, _, options: TopicScan.sampled(topic, topic.resolve(), options),
+            lambda name: False,
+            Selection(),
+            chosen,
+            {},
+        )
+        with Doubts(warned.append).applied(), sql.query(text, topics, (), str(tmp_path)) as (_, batches):
+            rows = [row for batch in batches for row in zip(*map(json_texts, batch.columns), strict=True)]
         return [[json.loads(cell, parse_float=Decimal) for cell in row] for row in rows]
 
     return ask

@@ -1,5 +1,7 @@
 """A topic in memory, for tests of columns and queries that need no broker."""
 
+import json
+
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.tables.ranges import RecordChunk
@@ -41,3 +43,8 @@ class Topic:
 def hidden(texts, usual="null", shape="%s"):
     """Put values where the sample does not reach."""
     return Topic([shape % text for text in [*[usual] * 10, *texts, *[usual] * 10]])
+
+
+def cells(*values):
+    """Return a topic whose field `x` has these values."""
+    return Topic([json.dumps({"x": value}) for value in values])

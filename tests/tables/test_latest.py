@@ -62,7 +62,17 @@ def test_a_read_that_continues_at_saved_offsets_gets_the_deletions(offsets):
     assert (offsets(start={0: 2}), offsets(start={0: 2}, latest=True)) == ([2, 3], [2])
 
 
-def test_a_reader_that_may_not_see_the_policy_gets_the_history_and_is_told(ottla_broker, offsets, caplog):
+def test_a_reader_that_may_not_see_the_policy_must_choose_once_it_matters(ottla_broker, offsets, caplog):
     ottla_broker.faults.error("DescribeConfigs", "TOPIC_AUTHORIZATION_FAILED", times=None)
-    assert (offsets(), offsets(latest=True)) == ([0, 1, 2, 3], [2])
-    assert ["whole history" in message for message in caplog.messages] == [True]
+    assert (offsets(end=2), offsets(latest=True), offsets(latest=False)) == ([0, 1], [2], [0, 1, 2, 3])
+    for bounds in ({"end": 3}, {"start": 3}):  # a repeated key, and a tombstone
+        with pytest.raises(TableError, match=r"DescribeConfigs; pass latest=True .* latest=False"):
+            offsets(**bounds)
+    assert not caplog.messages
+
+
+def test_a_key_may_repeat_in_another_chunk_or_partition_but_records_without_a_key_never_do():
+    def has_history(*keys):
+        return latest.has_history(RecordChunk([at], [Record(0, 0, key, b"v")]) for at, key in enumerate(keys))
+
+    assert (has_history(b"a", b"b", b"a"), has_history(None, b"a", None, b"")) == (True, False)

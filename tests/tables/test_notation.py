@@ -20,7 +20,7 @@ def topic_of(texts):
 
 def suggested(message):
     """Return the notation of each choice in a message."""
-    choices = [re.findall(r"--(decimal-mark|time-format) ('[^']*')", one) for one in message.split(" or --")]
+    choices = [re.findall(r"--(decimal-mark|time-format) ('[^']*')", one) for one in re.split(" or (?=--)", message)]
     return [
         Notation(
             next((shlex.split(value)[0] for option, value in choice if option == "decimal-mark"), None),
@@ -46,11 +46,6 @@ SPELLINGS = [
     (["12/25/2025 8:26", "1/13/2026 9:05"], formats("%m/%d/%Y %H:%M"), datetime(2026, 1, 13, 9, 5)),
     (["1/2/2026 1:05:09 PM", "13/1/2026 9:05:00 AM"], formats("%d/%m/%Y %I:%M:%S %p"), datetime(2026, 2, 1, 13, 5, 9)),
     (["25.12.2025 08:26", "2.1.2026"], formats("%d.%m.%Y %H:%M", "%d.%m.%Y"), datetime(2026, 1, 2)),
-    (
-        ["2026-02-23 23:30:00 -0800", "2026-02-24 01:00:00 +0000"],
-        formats("%Y-%m-%d %H:%M:%S %z"),
-        datetime(2026, 2, 24, 7, 30, tzinfo=UTC),
-    ),
     (["10/Oct/2000:13:55:36 +0200"], formats("%d/%b/%Y:%H:%M:%S %z"), datetime(2000, 10, 10, 11, 55, 36, tzinfo=UTC)),
     (["Mon, 04 May 2026 12:00:00 GMT"], formats("%a, %d %b %Y %H:%M:%S GMT"), datetime(2026, 5, 4, 12)),
     (["2026-05-04 12:00:00,25"], formats("%Y-%m-%d %H:%M:%S,%f"), datetime(2026, 5, 4, 12, 0, 0, 250_000)),
@@ -82,7 +77,7 @@ def test_the_warning_names_the_option_that_gives_the_right_answer(ask, warned, t
 )
 def test_ambiguous_values_get_a_choice(ask, warned, texts, notations):
     ask(topic_of(texts), "from t order by x")
-    assert (list(map(suggested, warned)), "either --infer-types --" in warned[0]) == ([notations], True)
+    assert (list(map(suggested, warned)), "is ambiguous" in warned[0]) == ([notations], True)
 
 
 def test_the_option_fits_the_values_outside_the_sample_too(ask, warned):
@@ -94,21 +89,16 @@ def test_the_option_fits_the_values_outside_the_sample_too(ask, warned):
 @pytest.mark.parametrize(
     "texts",
     [
-        ["1,5", "1.5"],
-        ["1,5", "many"],
         ["01234", "1"],
         ["+49301234", "+1555"],
-        ["+1.5", "more"],
         ["1.2.10", "1.10.10"],
         ["May", "June"],
         ["Mon 8:00"],
-        ["12/25/2025 8:26", "25/12/2025 8:26"],
-        ["2026-02-23 23:30:00 -0800", "2026-02-23 23:30:00"],
         ["2026-05", "10.0.0.1", "50%", "1 2 3 4"],
     ],
     ids=lambda texts: texts[-1],
 )
-def test_text_that_no_option_fits_draws_no_warning(ask, warned, texts):
+def test_words_and_codes_draw_no_warning(ask, warned, texts):
     ask(topic_of(texts), "select max(x) from t", infer_types=True)
     assert warned == []
 
@@ -138,7 +128,7 @@ def test_the_advice_does_not_doubt_a_decimal_mark_that_was_given(ask, warned, ma
 
 @pytest.mark.parametrize("query", ["select sum(x) from t", "from t where x > 9"])
 def test_an_error_about_text_names_the_option(ask, query):
-    with pytest.raises(TableError, match="add --infer-types --decimal-mark ','"):
+    with pytest.raises(TableError, match="add --decimal-mark ','"):
         ask(topic_of(["9,9", "44,6"]), query)
 
 

@@ -298,3 +298,34 @@ def test_a_missing_or_unreachable_registry_is_not_blamed_on_the_records(register
         read(registry=None)
     with pytest.raises(RegistryUnavailable):
         read(registry=RegistryClient("http://127.0.0.1:1", settings=RegistrySettings(max_retries=0)), on_error="column")
+
+
+def json_schema(**properties):
+    return Schema(json.dumps({"type": "object", "properties": properties}), "JSON")
+
+
+def test_a_table_has_every_field_of_its_records_json_schemas(register, fill, read):
+    lines = {"type": "array", "items": {"type": "object", "properties": {"kg": {"type": ["number", "null"]}}}}
+    shipped = json_schema(cents={"type": "integer"}, price={"type": "string"}, lines=lines, parent={"$ref": "#"})
+    fill(register(shipped, "t-Shipped")({}), register(json_schema(n={"type": "number"}), "t-Scanned")({"n": 1}))
+    table = read().to_arrow()
+    assert dict(zip(table.schema.names[:5], table.schema.types, strict=False)) == {
+        "n": pa.int64(),  # the values decide
+        "cents": pa.int64(),
+        "price": JSON,  # as any field that is always null
+        "lines": pa.list_(pa.struct({"kg": pa.float64()})),
+        "parent": JSON,
+    }
+
+
+def test_a_declared_field_gets_its_type_from_values_outside_the_sample(register, fill, read):
+    encode = register(json_schema(n={"type": "number"}, o={"properties": {"a": {"type": "string"}}}))
+    assert read().schema.names[:2] == ["n", "o"]  # of the empty topic
+    fill(*[encode({})] * 10, encode({"n": 2**53 + 1, "o": {"further": 1}}), *[encode({})] * 10)
+    assert fields_of(read(sample=1))[10] == {"n": 2**53 + 1, "o": {"further": 1, "a": None}}
+
+
+def test_a_schema_that_declares_billions_of_fields_is_cut_short(register, fill, read):
+    levels = {f"l{at}": {"properties": {name: {"$ref": f"#/$defs/l{at + 1}"} for name in "abcd"}} for at in range(15)}
+    fill(register(Schema(json.dumps({"$ref": "#/$defs/l0", "$defs": levels | {"l15": {}}}), "JSON"))({}))
+    assert read().to_arrow().schema.names[:4] == list("abcd")

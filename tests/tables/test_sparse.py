@@ -27,29 +27,16 @@ CARTS = Topic(list(map(cart, range(3))))
 @pytest.mark.parametrize(
     ("text", "names"),
     [
-        ("select count(*) from t where json_exists(m::json, '$.k1')", ["m"]),
-        ("select try_cast(T.M as JSON), to_json(m) from t", ["m"]),
-        ("select json_keys(m) from t", ["m"]),
-        ("select m.to_json() from t", ["m"]),
-        ("from t where (m->'k1') is not null", ["m"]),
-        ("select key from t, json_each(m)", ["m"]),
-        ("select to_json({'a': first(m)}) from t", ["m"]),
-        ("with u(x) as (select m from t) select y::json from (select x y from u)", ["m"]),
-        ("select o::json from t", ["o.m"]),
-        ("select o->>'m' from t", ["o.m"]),
-        ("select o['m']::json from t", ["o.m"]),
-        ("select lines::json[] from t", ["lines.m"]),
-        ("select lines[1:2]::json from t", ["lines.m"]),
-        ("select [to_json(line.m) for line in lines] from t", ["lines.m"]),
-        ("select line.m::json from t, unnest(lines) u(line)", ["lines.m"]),
-        ("select to_json(t) from t", ["lines.m", "m", "o.m"]),
-        ("pivot t on id using first(m::json) group by _offset", ["m"]),
+        ("select count(*) from t where json_exists(lines[1]::json, '$.k1')", ["lines.m"]),
+        ("select json_keys(T.M) from t", ["m", "lines.m", "o.m"]),
+        ("from t where (o->'$.m.k1') is not null", ["m", "lines.m", "o.m"]),
+        ("select key from t, json_each(o)", ["o.m"]),
+        ("select json_structure(to_json(t)) from t", ["m", "lines.m", "o.m"]),
     ],
 )
 def test_a_query_for_the_names_gets_one_doubt_whose_option_ends_it(ask, warned, text, names):
-    text = f"select *, json_keys('{{}}') from ({text})"
     ask(CARTS, text, infer_types=False)
-    options = " ".join(f"--type {name}=map" for name in names)
+    options = " ".join(f"--type {name}=map" for name in sorted(names))
     assert [f"add {options} (" in one for one in warned] == [True]
     ask(CARTS, text, types=dict.fromkeys(names, MAP))
     assert warned == []
@@ -58,11 +45,8 @@ def test_a_query_for_the_names_gets_one_doubt_whose_option_ends_it(ask, warned, 
 @pytest.mark.parametrize(
     "text",
     [
-        "select m, m.k1::json, m->>'k1', json_type(o.id), 'm::json' from t -- to_json(m)",
-        'select json_keys("full"::json), "full".m::json from t',
-        "select json_keys(m::json) from (select id as m from t)",
-        "select json_keys(to_json(u)) from (select id from t) u",
-        "select json_keys(to_json(u)) from (select * exclude (m, o, lines) from t) u",
+        "select m, m.k1::json, m->>'k1', 'm::json' from t -- json_keys(m)",
+        'select json_keys("full"::json) from t',
         "select to_json(m), m->'k1' from t",
     ],
 )

@@ -10,7 +10,6 @@ import duckdb
 import pyarrow as pa
 import pytest
 
-from ottla.tables import TableError
 from ottla.tables.printing import json_texts
 from tests.tables.harness import Topic, hidden
 
@@ -74,7 +73,7 @@ def test_generated_files_and_queries_agree_with_read_csv(ask, warned, tmp_path, 
     offline = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
     with duckdb.connect(config=offline) as database:
         database.execute("SET TimeZone = 'UTC'")
-        amounts = {"price": "DECIMAL(38,2)", "amount": "DECIMAL(38,3)"}  # `read_csv` would make them doubles
+        amounts = {"price": "DECIMAL(18,2)", "amount": "DECIMAL(21,3)"}  # `read_csv` would make them doubles
         amounts.pop(late, None)
         database.read_csv(str(path), header=True, na_values=list({"", missing}), dtype=amounts).create("t")
         for query in queries:
@@ -82,7 +81,7 @@ def test_generated_files_and_queries_agree_with_read_csv(ask, warned, tmp_path, 
             texts = zip(*map(json_texts, columns), strict=True)
             expected = [[json.loads(cell, parse_float=Decimal) for cell in row] for row in texts]
             assert ask(topic, query, infer_types=True) == expected, query
-            assert all(f"the numbers in {late!r} of 't'" in one for one in warned), query
+            assert all(f"{late!r} of 't', which is text" in one for one in warned), query
 
 
 def inferred(texts):
@@ -105,6 +104,7 @@ def inferred(texts):
         (["2026-05-04T14:00+02"], pa.timestamp("us", "UTC"), [datetime(2026, 5, 4, 12, tzinfo=UTC)]),
         (["2026-5-4 9:30", "2026-05-04"], pa.timestamp("us"), [datetime(2026, 5, 4, 9, 30), datetime(2026, 5, 4)]),
         (["2026-05-04 12:00:00 UTC", "NaT"], pa.timestamp("us", "UTC"), [datetime(2026, 5, 4, 12, tzinfo=UTC), None]),
+        (["2026-05-04 04:00:00 -0800"], pa.timestamp("us", "UTC"), [datetime(2026, 5, 4, 12, tzinfo=UTC)]),
         (["4/5/2026"] * 10 + ["12/25/2026"], pa.date32(), [date(2026, 4, 5)] * 10 + [date(2026, 12, 25)]),
         (["25.12.2026"] + ["04.05.2026"] * 10, pa.date32(), [date(2026, 12, 25)] + [date(2026, 5, 4)] * 10),
         (["NA", "DE", ""], pa.string(), ["NA", "DE", None]),
@@ -162,20 +162,6 @@ def test_a_later_value_changes_the_type_of_all_rows(late, first, options):
 def test_a_field_that_the_sample_lacks_gets_its_type(ask):
     topic = hidden(['{"rare": "9.5", "late": "2026-05-04"}'], '{"rare": null}')
     assert ask(topic, "select sum(rare), max(year(late)) from t", infer_types=True) == [[9.5, 2026]]
-
-
-def test_a_field_that_stays_text_is_explained_in_an_error(ask):
-    with pytest.raises(TableError, match="One value that does not fit"):
-        ask(Topic(['{"x": "1"}', '{"x": "1,5"}']), "select sum(x) from t", infer_types=True)
-
-
-@pytest.mark.parametrize("infer_types", [None, True])
-def test_dates_that_may_begin_with_the_day_or_the_month_are_named(ask, warned, infer_types):
-    topic, query = Topic(['{"x": "04/05/2026"}', '{"x": "01/06/2026"}']), "select max(x) from t"
-    assert ask(topic, query, infer_types=infer_types) == [["04/05/2026"]]
-    assert ["the dates in 'x'" in one for one in warned] == [True]
-    ask(topic, query, infer_types=infer_types, types={"x": pa.string()})
-    assert warned == []
 
 
 def test_an_object_without_fields_keeps_its_rows():

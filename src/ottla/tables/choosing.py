@@ -2,6 +2,7 @@
 
 import re
 import shlex
+from collections.abc import Sequence
 from typing import Final
 
 import pyarrow as pa
@@ -54,6 +55,18 @@ def path_to(kind: pa.DataType, name: str) -> Path | None:
         if name.startswith(f"{field.name}.") and (rest := path_to(field.type, name[len(field.name) + 1 :])):
             return (field.name, *rest)
     return None
+
+
+def with_field(kind: pa.DataType, path: Sequence[str]) -> pa.DataType:
+    """Return a type with a further field of the null type. It is unchanged if the path leads through a scalar."""
+    if path and types.is_list(kind):
+        return pa.list_(with_field(kind.value_type, path))
+    if not (path and (types.is_struct(kind) or types.is_null(kind))):
+        return kind
+    fields = {field.name: field.type for field in kind} if types.is_struct(kind) else {}
+    if path[0] not in fields and path[0].lower() in map(str.lower, fields):  # the user has mistyped its case
+        return kind
+    return pa.struct(fields | {path[0]: with_field(fields.get(path[0], pa.null()), path[1:])})
 
 
 def _as_map(kind: pa.DataType) -> pa.DataType:

@@ -47,7 +47,7 @@ class ReadAs(NamedTuple):
         given: The fields whose type the user has set. They convert between numbers and text, and round to a double.
         is_partial: Whether further top-level fields are left out, instead of being reported.
         is_lenient: Whether a field that does not fit is null, and a further one is left out, at any depth.
-        inferred: The fields of strings whose type was inferred from those.
+        inferred: The fields whose type was inferred from their values.
         notation: How the strings of the given fields spell numbers and times.
     """
 
@@ -169,7 +169,8 @@ def is_open(leaf: pa.DataType) -> bool:
 def filled(kind: pa.DataType, wider: pa.DataType) -> pa.DataType:
     """Return a type whose open leaves are taken from a wider one. The others stay as they are."""
     if types.is_struct(kind) and kind.num_fields and types.is_struct(wider):
-        return pa.struct({field.name: filled(field.type, wider.field(field.name).type) for field in kind})
+        fields = {field.name: field.type for field in wider}
+        return pa.struct({field.name: filled(field.type, fields.get(field.name, field.type)) for field in kind})
     if types.is_list(kind) and types.is_list(wider):
         return pa.list_(filled(kind.value_type, wider.value_type))
     return wider if any(is_open(leaf) for _, leaf in leaves_of(kind)) else kind
@@ -203,7 +204,7 @@ def converted(array: pa.Array, target: ReadAs, defaults: Mapping[Path, pa.Array]
     def inner(values: pa.Array, inner_kind: pa.DataType, *name: str) -> pa.Array:
         return converted(values, target.inside(inner_kind), defaults, (*path, *name))
 
-    if source == pa.string() and target.inferred and path in target.inferred:
+    if target.inferred and path in target.inferred and target.inferred[path].source == source:
         return target.inferred[path].of(array)
     if source == kind and not (target.inferred and kind.num_fields):
         return array

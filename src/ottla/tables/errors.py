@@ -31,6 +31,18 @@ class RecordMismatch(TableError):
         )
 
 
+class UnknownPolicy(TableError):
+    """A table depends on whether its topic is compacted, and the reader may not see that."""
+
+    def __init__(self, topic: str, problem: str) -> None:
+        super().__init__(topic, problem)
+        self.topic = topic
+        self.problem = f"{problem}, but seeing whether {topic!r} is compacted needs the permission DescribeConfigs"
+
+    def __str__(self) -> str:
+        return f"{self.problem}; pass latest=True for the latest record of each key, or latest=False for all records"
+
+
 class Unfit(ValueError):
     """At least one of the values that were decoded together does not fit. The caller finds out which."""
 

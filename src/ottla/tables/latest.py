@@ -12,7 +12,7 @@ process ends.
 import pickle
 import sqlite3
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from typing import Any, Final
 
 from ottla.records.record import Record
@@ -26,6 +26,7 @@ _CREATE: Final = """
 """
 """`number` is the partition and `position` the offset. Null keys never conflict, so records without a key all stay."""
 _ADD: Final = "INSERT OR REPLACE INTO records VALUES (?, ?, ?, ?, ?, ?)"
+_ADD_KEY: Final = "INSERT OR IGNORE INTO records (number, key) VALUES (0, ?)"
 _LATEST: Final = """
     SELECT * FROM records AS this
     WHERE key IS NULL OR value IS NOT NULL AND NOT EXISTS (
@@ -40,13 +41,30 @@ _LATEST: Final = """
 
 def latest_of(chunks: Iterable[RecordChunk]) -> Iterator[RecordChunk]:
     """Yield each key's latest record, unless that is a tombstone, and all records without a key."""
+    with _database() as database:
+        for chunk in chunks:
+            database.executemany(_ADD, map(_row_of, chunk.partitions, chunk.records, strict=False))
+        yield from _chunks_of(database.execute(_LATEST))
+
+
+def has_history(chunks: Iterable[RecordChunk]) -> bool:
+    """Return whether `latest_of` would leave out any record, because its key repeats or is deleted."""
+    with _database() as database:
+        for chunk in chunks:
+            keyed = [record for record in chunk.records if record.key is not None]
+            added = database.executemany(_ADD_KEY, [(record.key,) for record in keyed]).rowcount
+            if added < len(keyed) or any(record.value is None for record in keyed):
+                return True
+    return False
+
+
+@contextmanager
+def _database() -> Iterator[sqlite3.Connection]:
     try:
         # DuckDB may take each chunk on another thread, though never two at once.
         with closing(sqlite3.connect("", check_same_thread=False)) as database:
             database.executescript(_CREATE)
-            for chunk in chunks:
-                database.executemany(_ADD, map(_row_of, chunk.partitions, chunk.records, strict=False))
-            yield from _chunks_of(database.execute(_LATEST))
+            yield database
     except sqlite3.OperationalError as error:
         problem = f"cannot keep the latest record of each key in a temporary file: {error}"
         raise TableError(f"{problem}; set TMPDIR to a directory with room for them") from None

@@ -17,14 +17,13 @@ from ottla.search.errors import Unexaminable
 from ottla.search.fetching import Ranges, count
 from ottla.search.wrappers import split_envelope
 from ottla.tables.columns import MAP, ReadAs
-from ottla.tables.errors import Path
 from ottla.tables.formats.decoding import Format, PartDecoder
 from ottla.tables.formats.json_types import names_inside
 from ottla.tables.formats.json_values import parse
 from ottla.tables.formats.readers import FormatReader
 from ottla.tables.notation import Notation
 from ottla.tables.ranges import TopicSource
-from ottla.tables.strings import Reading
+from ottla.tables.string_types import Rules
 
 SAMPLE_OFFSETS: Final = 1000
 MIN_OFFSETS: Final = 10
@@ -46,8 +45,9 @@ class ScanOptions:
         latest: None leaves the choice to the topic's policy.
         readers: Readers for "key" and "value" that replace their formats.
         widens: Whether the records alone decide the types: looking further may change any.
-        infer_types: None if the user has not chosen, which is like False, except that a query may stop.
-        inferred: The types that `infer_types` has found for the fields of strings.
+        infer_types: None if the user has not chosen.
+        is_for_analysis: Whether the table is for a query or a workbook, which infer types unless the user forbids it.
+        prefers_decimals: Whether inferred amounts are decimals instead of doubles.
         notation: How strings spell numbers and times, for `types` and `infer_types`.
     """
 
@@ -63,12 +63,23 @@ class ScanOptions:
     readers: Mapping[str, FormatReader] = field(default_factory=dict)
     widens: bool = False
     infer_types: bool | None = None
-    inferred: Mapping[Path, Reading] = field(default_factory=dict)
+    is_for_analysis: bool = False
+    prefers_decimals: bool = True
     notation: Notation = field(default_factory=Notation)
 
+    @property
+    def infers(self) -> bool:
+        return self.is_for_analysis if self.infer_types is None else self.infer_types
 
-def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> dict[str, PartDecoder]:
-    """Return the decoders for "key" and "value". The sample is read again, so that it need not fit into memory.
+    @property
+    def rules(self) -> Rules:
+        return Rules(self.notation, self.infer_types is None, self.is_for_analysis, self.prefers_decimals)
+
+
+def decoders_for(
+    source: TopicSource, ranges: Ranges, options: ScanOptions
+) -> tuple[dict[str, PartDecoder], list[Ranges]]:
+    """Return the decoders for "key" and "value", and the sample. It is read again, so it need not fit into memory.
 
     Java's Long 16,777,216 starts like a record of schema 1. So keys get the registry's format only if they decode, and
     so do values that the user has declared to be numbers.
@@ -83,6 +94,8 @@ def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> d
         )
     if not counts["value"] and registry is not None:
         counts["value"]["registry"] = 1  # the subject may have them
+    elif not counts["value"] and options.types.keys() - {"value", "_key"}:
+        counts["value"]["json"] = 1  # the user has named them
     is_value_number = options.types.get("value") in (pa.int64(), pa.float64())
     decoders = {}
     for part, name in formats.items():
@@ -98,7 +111,7 @@ def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> d
     for decoder in decoders.values():
         decoder.settle()
         decoder.has_seen_all = is_whole
-    return decoders
+    return decoders, ends
 
 
 def _maps_in(part: str, options: ScanOptions) -> frozenset[str]:

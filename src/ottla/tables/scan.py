@@ -1,32 +1,35 @@
-"""A range of a topic with its columns, which come from a sample and change only when `look_further` is called.
+"""A range of a topic with its columns.
+
+The columns come from a sample, and every record that is read is checked against them. A read that meets a misfit is
+abandoned, and starts again with columns from the whole range. Columns never change during a read.
 
 A key can be missing from a compacted topic. If the key gets a newer record after the end of the range, compaction may
 remove the older record before the scan has read it. A later scan finds the key if its range has the newer record.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from itertools import compress
 from typing import Any, Final, Self
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ottla.inputs.doubts import doubt, only_warning
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.record import Record
 from ottla.search.fetching import Ranges, count
-from ottla.tables.choosing import path_to, with_type
-from ottla.tables.columns import MAP, ReadAs, converted, is_open, leaves_of, mapped, objects_in, replaced
-from ottla.tables.errors import Path, RecordMismatch, TableError
+from ottla.tables.choosing import path_to, with_field, with_type
+from ottla.tables.columns import MAP, ReadAs, converted, is_open, leaves_of, mapped, objects_in, replaced, values_at
+from ottla.tables.errors import Path, RecordMismatch, TableError, UnknownPolicy
 from ottla.tables.formats.decoding import PartDecoder
-from ottla.tables.latest import latest_of
+from ottla.tables.inference import TableInference
+from ottla.tables.latest import has_history, latest_of
 from ottla.tables.names import RECORD_COLUMNS, RESERVED
 from ottla.tables.ranges import RecordChunk, TopicSource
-from ottla.tables.sampling import SAMPLE_OFFSETS, ScanOptions, decoders_for, learn
+from ottla.tables.sampling import ScanOptions, decoders_for, learn
 from ottla.tables.sparse import AbsentNames
-from ottla.tables.string_types import StringInference
 from ottla.tables.strings import Reading
 
 _TIMESTAMP: Final = pa.timestamp("ms", "UTC")
@@ -35,42 +38,55 @@ ERROR_COLUMNS: Final = {"_error": pa.string(), "_raw": pa.binary(), "_raw_key": 
 _MAX_LISTED_NAMES: Final = 50
 
 
+class TypesChanged(Exception):
+    """A value has not fitted the type that was inferred from the sample. Call `apply`, and read again."""
+
+    def __init__(self, apply: Callable[[], None]) -> None:
+        super().__init__("the inferred types have changed")
+        self.apply = apply
+
+
 class TopicScan:
     """Reads the range again for each use.
 
     Attributes:
         schema: The columns. A field that has had no value yet is null or a struct without fields.
         has_fields: Whether the values' fields are columns. Otherwise they are the column `value`.
+        inferred: How the fields get their inferred types.
         open_paths: The fields whose types further records may change.
         given_paths: The fields whose types the user has set.
         unknown_names: The names in the options that no field has.
         listed_names: The first of the columns that can be chosen, for the message about such a name.
     """
 
-    def __init__(
-        self, source: TopicSource, ranges: Ranges, decoders: Mapping[str, PartDecoder], options: ScanOptions
-    ) -> None:
+    def __init__(self, source: TopicSource, ranges: Ranges, options: ScanOptions) -> None:
         self.source = source
         self.topic = source.topic
         self.ranges = ranges
-        self.decoders = decoders
         self.options = options
-        self._is_resolved = all(decoder.has_seen_all for decoder in decoders.values())
+        self.decoders, self._sample = decoders_for(source, ranges, options)
+        self._is_sample_whole = all(decoder.has_seen_all for decoder in self.decoders.values())
+        self._is_resolved = self._is_sample_whole
         """Whether the open fields have been checked against the whole range."""
-        self._added: dict[str, pa.DataType] = {}
+        self._added: list[str] = []
         """The fields that have a type in the options, but are in no record."""
+        self.inferred: Mapping[Path, Reading] = {}
+        self._kept_as_text: set[Path] = set()
+        self._unchecked: TableInference | None = None
+        """The inference that has seen only the sample. Each read shows its rows to a copy of it."""
         self._arrange()
 
     @classmethod
     def sampled(cls, source: TopicSource, ranges: Ranges, options: ScanOptions) -> Self:
         """Read the sample and, with `infer_types`, the whole range. Only the latter raises `RecordMismatch`."""
         if options.latest is None:
-            options = replace(options, latest=_is_table(source))
+            options = replace(options, latest=_is_table(source, ranges))
         if options.keeps_errors:  # or a valid record that differs from the sample would count as an error
             options = replace(options, sample=None)
-        scan = cls(source, ranges, decoders_for(source, ranges, options), options)
-        if options.infer_types:
-            scan._infer_types()
+        scan = cls(source, ranges, options)
+        if options.infer_types and scan.unknown_names:
+            scan._learn(widens=True)
+        scan._infer()
         return scan
 
     def paths_of(self, kind: pa.DataType) -> list[Path]:
@@ -81,8 +97,10 @@ class TopicScan:
     def possible_maps(self) -> list[Path]:
         """Return the fields that may hold JSON objects, and are no maps."""
         paths = [path for path in objects_in(pa.struct(self.schema)) if path and self._is_learnt(path[0])]
-        decoders = {path: self.decoders["key" if path[0] == "_key" else "value"] for path in paths}
-        return [path for path in paths if decoders[path].reads_json]
+        return [path for path in paths if self._decoder_of(path).reads_json]
+
+    def _decoder_of(self, path: Path) -> PartDecoder:
+        return self.decoders["key" if path[0] == "_key" else "value"]
 
     def _is_learnt(self, column: str) -> bool:
         """Return whether a column's type comes from the records."""
@@ -92,38 +110,23 @@ class TopicScan:
     def _is_given(self, path: Path) -> bool:
         return any(path[: len(given)] == given for given in self.given_paths)
 
-    def _infer_types(self) -> None:
-        """Read all rows before any is used, since the last one may turn a column back into text."""
-        if self.unknown_names:
-            self.look_further(widens=True)
-        scan = self if count(self.ranges) else self._scan_of_last_records()
-        inferred = scan.retrying(scan._string_types)
-        self.options = replace(self.options, inferred=inferred)
-        self._arrange()
-
-    def _scan_of_last_records(self) -> TopicScan:
-        """A query over an empty range still needs its types, or a comparison of a column with a number would fail."""
-        logs = self.source.resolve(None, None, None, waits=False)
-        ends = {key: offsets[-SAMPLE_OFFSETS:] for key, offsets in logs.items()}
-        return TopicScan(self.source, ends, self.decoders, replace(self.options, keeps_errors=True))
-
-    def _string_types(self) -> dict[Path, Reading]:
-        inferences = [StringInference(path, self.options.notation) for path in self.paths_of(pa.string())]
-        for batch in self.batches():
-            for inference in inferences:
-                inference.add(batch)
-        return {inference.path: inference.reading for inference in inferences}
-
     def require_names(self) -> None:
         """Find the fields that the options name. One that has a type but no values is added. Raises `TableError`."""
         if self.unknown_names:
             self.look_further(widens=True)
-        if self.has_fields:
-            types = self.options.types
-            self._added = {name: types[name] for name in self.unknown_names if name in types and _may_be_added(name)}
-            self._arrange()
+            self.add_fields(self.unknown_names)
         if self.unknown_names:
             raise TableError(f"{self.topic!r} has no field {self.unknown_names[0]!r}; it has {self.listed_names}")
+
+    def add_fields(self, names: Iterable[str]) -> bool:
+        """Add the fields that the options give a type, and return whether there were any.
+
+        A name with a leading underscore is not added, since it is probably a misspelled column of the record.
+        """
+        before = self.schema
+        self._added += [name for name in names if name in self.options.types and not name.startswith("_")]
+        self._arrange()
+        return bool(self.schema != before)
 
     def resolve(self) -> bool:
         """Give the open fields the types of the whole range, and return whether a column has changed."""
@@ -136,10 +139,16 @@ class TopicScan:
 
         Only open fields change, unless the argument or the option `widens` allows it for all.
         """
+        has_changed = self._learn(widens=widens)
+        if has_changed:
+            self._infer()
+        return has_changed
+
+    def _learn(self, *, widens: bool = False) -> bool:
         widens = widens or self.options.widens
         if not widens and (self._is_resolved or not self.open_paths):
             return False
-        before = self.schema
+        before = self._decoded
         behind = [decoder for decoder in self._learners if not decoder.has_seen_all]
         learn(self.source, [self.ranges], behind)
         for decoder in self._learners:
@@ -147,7 +156,7 @@ class TopicScan:
             decoder.settle(only_open=not widens)
         self._is_resolved = True
         self._arrange()
-        return bool(self.schema != before)
+        return bool(self._decoded != before)
 
     def retrying[T](self, read: Callable[[], T]) -> T:
         """Call a function that reads all batches. It is repeated if a record needs a look further."""
@@ -157,9 +166,61 @@ class TopicScan:
             except RecordMismatch:
                 if not self.look_further():
                     raise
+            except TypesChanged as change:
+                change.apply()
             else:
                 self._is_resolved = True
                 return result
+
+    # ---- the inferred types
+
+    def _infer(self) -> None:
+        """Infer the types anew. If the user has asked for them, they come from all rows, and never change in a read."""
+        if self.options.infer_types and count(self.ranges):
+            while True:
+                try:
+                    self._take_types(self._inference_from([self.ranges], is_strict=True), is_final=True)
+                    self._is_resolved = True
+                    return
+                except RecordMismatch:
+                    if not self._learn():
+                        raise
+        if self.options.infers:
+            self._take_types(self._inference_from(self._sample), is_final=self._is_sample_whole)
+
+    def infer_from_all(self) -> bool:
+        """Take the inferred types from the whole range, and return whether one has changed."""
+        before = self.inferred
+        if self._unchecked:
+            self._take_types(self._inference_from([self.ranges]), is_final=True)
+        return self.inferred != before
+
+    def keep_as_text(self, names: Collection[str]) -> bool:
+        """Stop converting the strings of fields with these names in lower case, and return whether there were any."""
+        converted_strings = [path for path, one in self.inferred.items() if one.source == pa.string() != one.type]
+        if paths := {path for path in converted_strings if path[-1].lower() in names}:
+            self._kept_as_text |= paths
+            self._infer()
+        return bool(paths)
+
+    def _inference_from(self, parts: list[Ranges], *, is_strict: bool = False) -> TableInference:
+        fields = [(path, leaf) for path, leaf in leaves_of(self._decoded) if self._is_inferred(path)]
+        inference = TableInference(fields, self.options.rules)
+        if inference or is_strict:
+            with closing(self._chunks(parts)) as chunks:
+                for chunk in chunks:
+                    inference.add(self._batch(chunk, is_strict=is_strict))
+        return inference
+
+    def _is_inferred(self, path: Path) -> bool:
+        """What Avro or Protobuf declares keeps its type, unless the user asks for inference."""
+        is_declared = self._decoder_of(path).has_declared_types and not self.options.infer_types
+        return self._is_learnt(path[0]) and not (self._is_given(path) or is_declared or path in self._kept_as_text)
+
+    def _take_types(self, inference: TableInference, *, is_final: bool) -> None:
+        self.inferred = inference.readings
+        self._unchecked = None if is_final else inference
+        self._arrange()
 
     # ---- the columns
 
@@ -171,11 +232,10 @@ class TopicScan:
         """
         options = self.options
         value_type = self.decoders["value"].type if options.schema is None else replaced(options.schema, {})
+        for name in self._added:
+            value_type = with_field(value_type, name.split("."))
         self.has_fields = _fields_can_be_columns(value_type, is_given=options.schema is not None)
-        if self.has_fields:
-            fields = {field.name: field.type for field in value_type} | self._added
-        else:
-            fields = {"value": value_type}
+        fields = {field.name: field.type for field in value_type} if self.has_fields else {"value": value_type}
 
         self.unknown_names: list[str] = []
         row = self._apply_given_types(pa.struct(fields | {"_key": self.decoders["key"].type}))
@@ -183,7 +243,8 @@ class TopicScan:
         self.listed_names = ", ".join(list(available)[:_MAX_LISTED_NAMES])
         errors = ERROR_COLUMNS if options.keeps_errors else {}
         columns = self._choose_columns(available, errors)
-        self.schema: pa.Schema = pa.schema(mapped(pa.struct(columns | errors), self._inferred_type))
+        self._decoded = pa.struct(columns | errors)
+        self.schema: pa.Schema = pa.schema(mapped(self._decoded, self._inferred_type))
 
         self._targets = self._targets_for(columns)
         learnt_parts = [part for part in self._targets if part == "key" or options.schema is None]
@@ -215,8 +276,8 @@ class TopicScan:
         return chosen or {"_offset": available["_offset"]}  # a table needs a column
 
     def _inferred_type(self, path: Path, leaf: pa.DataType) -> pa.DataType:
-        reading = self.options.inferred.get(path)
-        return reading.type if reading is not None and leaf == pa.string() else leaf
+        reading = self.inferred.get(path)
+        return reading.type if reading is not None and leaf == reading.source else leaf
 
     def _targets_for(self, columns: Mapping[str, pa.DataType]) -> dict[str, ReadAs]:
         """Return what the "key" and the "value" are read as. A part without a column is not decoded at all."""
@@ -243,7 +304,7 @@ class TopicScan:
         elif not self.has_fields:
             root = ("value",)
         paths = [path for path, leaf in leaves_of(decoder.learnt_type, root) if is_open(leaf) or decoder.may_be_text]
-        return [path for path in paths if not self._is_given(path)]
+        return [path for path in paths if path and not self._is_given(path)]
 
     # ---- the rows
 
@@ -253,7 +314,7 @@ class TopicScan:
         raw: Collection[str] = (),
         absent_names: AbsentNames | None = None,
     ) -> Iterator[pa.RecordBatch]:
-        """Yield the rows. Raises `RecordMismatch`.
+        """Yield the rows. Raises `RecordMismatch`, and `TypesChanged` unless the user has chosen `infer_types`.
 
         Args:
             schema: The columns, if they differ from the scan's: with JSON for fields without values, or with `raw`.
@@ -261,19 +322,47 @@ class TopicScan:
             absent_names: Is shown the rows together with their records.
         """
         schema = self.schema if schema is None else schema
-        with closing(self.source.read(self.ranges)) as chunks:
-            for chunk in latest_of(chunks) if self.options.latest else chunks:
-                found = self._batch(chunk, raw)
-                columns = [self._converted(found[field.name], field) for field in schema]
-                rows = pa.record_batch(columns, schema.names)
+        inference = self._unchecked.copy() if self._unchecked else None  # DuckDB may read twice at the same time
+        with closing(self._chunks([self.ranges])) as chunks:
+            for chunk in chunks:
+                found = self._batch(chunk, raw, is_strict=True)
+                if inference is not None:
+                    self._check_types(inference, found, chunks)
+                rows = self._converted(found, schema)
                 if absent_names is not None and absent_names.watches_objects:
                     self._find_absent_names(rows, chunk.records, absent_names)
                 yield rows
 
+    def sampled_values(self, paths: Collection[Path]) -> Iterator[tuple[Path, pa.Array]]:
+        """Yield the values that some fields have in the sample."""
+        for chunk in self._chunks(self._sample) if paths else ():
+            found = self._batch(chunk, is_strict=False)
+            for path in paths:
+                values = values_at(found[path[0]], path[1:])
+                yield path, self.inferred[path].of(values) if path in self.inferred else values
+
+    def _chunks(self, parts: list[Ranges]) -> Generator[RecordChunk]:
+        if self.options.latest:
+            yield from latest_of(self._all_chunks(parts))
+        else:
+            yield from self._all_chunks(parts)
+
+    def _all_chunks(self, parts: list[Ranges]) -> Iterator[RecordChunk]:
+        for part in parts:
+            yield from self.source.read(part)
+
+    def _check_types(self, inference: TableInference, found: dict[str, pa.Array], rest: Iterable[RecordChunk]) -> None:
+        """At a misfit, the inference also gets the rest of the rows, so that the read starts again only once."""
+        inference.add(found)
+        if inference.readings != self.inferred:
+            for chunk in rest:
+                inference.add(self._batch(chunk, is_strict=True))
+            raise TypesChanged(partial(self._take_types, inference, is_final=True))
+
     def _find_absent_names(self, rows: pa.RecordBatch, records: list[Record], absent_names: AbsentNames) -> None:
         if self.options.keeps_errors and (fits := rows["_error"].is_null()).false_count:  # a misfit is null too
             rows, records = rows.filter(fits), list(compress(records, fits.to_pylist()))
-        is_verbatim = self.decoders["value"].format == "json" and not (self.given_paths or self.options.inferred)
+        is_verbatim = self.decoders["value"].format == "json" and not (self.given_paths or self.inferred)
         absent_names.add(rows, records, self._stored_in, is_verbatim=is_verbatim)
 
     def _stored_in(self, records: list[Record], columns: set[str]) -> Iterator[tuple[str, list[Any]]]:
@@ -284,14 +373,19 @@ class TopicScan:
             for name in names:
                 yield name, [value.get(name) for value in values if value] if self.has_fields else values
 
-    def _converted(self, column: pa.Array, field: pa.Field) -> pa.Array:
-        target = ReadAs(field.type, inferred=self.options.inferred)
-        return converted(column, target, {}, (field.name,))
+    def _converted(self, found: dict[str, pa.Array], schema: pa.Schema) -> pa.RecordBatch:
+        columns = [
+            converted(found[one.name], ReadAs(one.type, inferred=self.inferred), {}, (one.name,)) for one in schema
+        ]
+        return pa.record_batch(columns, schema.names)
 
-    def _batch(self, chunk: RecordChunk, raw: Collection[str]) -> dict[str, pa.Array]:
-        """Return the columns of some records by name, before the strings get their inferred types."""
+    def _batch(self, chunk: RecordChunk, raw: Collection[str] = (), *, is_strict: bool) -> dict[str, pa.Array]:
+        """Return the columns of some records by name, before they get their inferred types.
+
+        What does not fit is null, unless the read `is_strict` and keeps no errors. It then raises `RecordMismatch`.
+        """
         records = chunk.records
-        parts, problems = self._decode(chunk)
+        parts, problems = self._decode(chunk, stops_early=is_strict and not self.options.keeps_errors)
         columns = _metadata_of(chunk)
         if "key" in parts:
             columns["_key"] = parts["key"]
@@ -309,9 +403,8 @@ class TopicScan:
             columns["_raw_key"] = pa.array([record.key for record in records], pa.binary())
         return columns
 
-    def _decode(self, chunk: RecordChunk) -> tuple[dict[str, pa.Array], dict[int, str]]:
+    def _decode(self, chunk: RecordChunk, *, stops_early: bool) -> tuple[dict[str, pa.Array], dict[int, str]]:
         """Return the keys and values by part, and the problems by position. Raises `RecordMismatch`."""
-        stops_early = not self.options.keeps_errors
         parts: dict[str, pa.Array] = {}
         problems: dict[int, str] = {}
         for part, target in self._targets.items():
@@ -323,21 +416,14 @@ class TopicScan:
         return parts, problems
 
 
-def _is_table(source: TopicSource) -> bool:
+def _is_table(source: TopicSource, ranges: Ranges) -> bool:
     """Return whether a topic is compacted. Its rows then must not depend on whether compaction has run."""
     is_compacted = source.is_compacted()
     if is_compacted is None:
-        with only_warning():
-            doubt(
-                f"cannot see whether {source.topic!r} is compacted, which needs the permission DescribeConfigs, so its "
-                "whole history is read; choose with --latest or --history (latest= in Python)"
-            )
+        with closing(source.read(ranges)) as chunks:
+            if has_history(chunks):
+                raise UnknownPolicy(source.topic, "some keys repeat or are deleted")
     return bool(is_compacted)
-
-
-def _may_be_added(name: str) -> bool:
-    """A name with a dot may be a path, and one with a leading underscore a misspelled column of the record."""
-    return "." not in name and not name.startswith("_")
 
 
 def _fields_can_be_columns(value_type: pa.DataType, *, is_given: bool) -> bool:

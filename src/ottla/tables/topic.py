@@ -9,6 +9,7 @@ import json
 import logging
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, Final, Literal, get_args
 
@@ -126,7 +127,7 @@ class TopicTable:
         )
         absent_names = AbsentNames(path for path in scan.possible_maps() if path[0] != "_key")  # keys keep their bytes
         rows = 0
-        with replacing(path) as file, parquet.ParquetWriter(file, file_schema, compression="zstd") as writer:
+        with parquet_writer(path, file_schema) as writer:
             for batch in scan.batches(schema, raw, absent_names):
                 checks = [checks_of(batch, part, has_fields=scan.has_fields) for part in checked]
                 writer.write_batch(pa.record_batch([*self._announced(batch).columns, *checks], file_schema.names))
@@ -145,7 +146,7 @@ class TopicTable:
         has_schema = scan.decoders["value"].format in ("connect", "registry", "proto")
         is_bare = not (has_schema or pa.types.is_nested(scan.decoders["value"].type) or scan.has_fields)
         for part, name, raw_name in (("value", "value", "_raw"), ("key", "_key", "_raw_key")):
-            is_typed = (name,) in scan.given_paths or (name,) in scan.options.inferred
+            is_typed = (name,) in scan.given_paths or (name,) in scan.inferred
             is_as_stored = scan.decoders[part].format in ("text", "bytes") and not is_typed
             if name in scan.schema.names and not is_as_stored and (part == "key" or is_bare):
                 raw.append(raw_name)
@@ -168,7 +169,8 @@ class TopicTable:
         scan = self._scan
 
         def leaf_at(path: tuple[str, ...], leaf: pa.DataType) -> pa.DataType:
-            return JSON if leaf in (pa.null(), NO_FIELDS) and path in scan.open_paths else leaf
+            is_open = any(path[: len(outer)] == outer for outer in scan.open_paths)
+            return JSON if leaf in (pa.null(), NO_FIELDS) and is_open else leaf
 
         return pa.schema(mapped(pa.struct(scan.schema), leaf_at))
 
@@ -181,6 +183,13 @@ class TopicTable:
                 "its numbers and strings compare as text; set its type to double or string, or to json to keep it"
             )
         return rows
+
+
+@contextmanager
+def parquet_writer(path: str | os.PathLike[str], schema: pa.Schema) -> Iterator[Any]:
+    """Provide the writer of a file that appears, or is replaced, only once it is complete."""
+    with replacing(path) as file, parquet.ParquetWriter(file, schema, compression="zstd") as writer:
+        yield writer
 
 
 def read_topic(
@@ -218,6 +227,7 @@ def read_topic(
         partitions: Read only these.
         latest: Whether to keep only each key's latest record, and no deleted keys. By default, that is done for a
             compacted topic, except if `start` has an offset for each partition: such a read gets every change.
+            If you may not see whether the topic is compacted, you must choose as soon as a key repeats.
         format: How values are written. "registry" is Avro, Protobuf or JSON with a schema id, and "connect" is the
             JSON envelope of Kafka Connect and Debezium. "auto" chooses by the sample.
         key_format: The same for keys.
@@ -243,8 +253,9 @@ def read_topic(
     Raises:
         KafkaError: For example `ClusterUnreachable` or `UnknownTopicOrPartition`.
         RegistryError: The registry cannot be reached, or refuses.
-        TableError: The values need a registry, `columns` or `types` names a field that does not exist, or a
-            transaction has stayed open for the cluster's `api_timeout_ms`. With `infer_types`, also `RecordMismatch`.
+        TableError: The values need a registry, `columns` or `types` names a field that cannot be found, `latest` must
+            be chosen, or a transaction has stayed open for the cluster's `api_timeout_ms`. With `infer_types`, also
+            `RecordMismatch`.
         ValueError: An argument is invalid.
     """
     for name, chosen in (("format", format), ("key_format", key_format)):

@@ -9,6 +9,7 @@ import time
 from decimal import Decimal
 
 import duckdb
+import openpyxl
 import pytest
 from pyarrow import parquet
 
@@ -120,6 +121,20 @@ def test_a_duration_keeps_its_nanoseconds(ottla, ottla_broker):
     assert result.out == '{"took":null,"steps":null}\n{"took":1000000001,"steps":{"a":2}}\n'
 
 
+def test_what_avro_declares_keeps_its_type_unless_inference_is_requested(ottla, ottla_broker):
+    fields = [{"name": "id", "type": "string"}, {"name": "price", "type": "string"}, {"name": "kg", "type": "double"}]
+    schema = Schema(json.dumps({"type": "record", "name": "Item", "fields": fields}))
+    with sync.RegistryClient(ottla_broker.registry_url) as registry:
+        number, parsed = registry.register("items-value", schema), registry.parse(schema)
+    for one in ({"id": "1001", "price": "9.50", "kg": 0.5}, {"id": "1002", "price": "12.25", "kg": 1.0}):
+        ottla_broker.produce("items", frame(number, parsed.encode(one)))
+    options = ("--json", "--strict", "--registry", ottla_broker.registry_url)
+    assert ottla("sql", "select max(id) id, min(kg) kg from items", *options).out == '{"id":"1002","kg":0.5}\n'
+    highest = ("sql", "select max(price) p from items", *options)
+    assert re.search("a schema .* add --infer-types", ottla(*highest).err)
+    assert ottla(*highest, "--infer-types").out == '{"p":12.25}\n'
+
+
 def test_a_registry_decodes_the_values(ottla, ottla_broker):
     with sync.RegistryClient(ottla_broker.registry_url) as registry:
         ottla_broker.produce("sums", frame(registry.register("sums-value", Schema('"long"')), b"\x0e"))
@@ -160,7 +175,14 @@ def test_a_registry_decodes_the_values(ottla, ottla_broker):
         (["with c as (copy (select 1) to 'x.csv') select 1"], 1, "expected one query"),
         (["with c as\xa0(/* a */ COPY (select 1) to 'x.csv') select 1"], 1, "expected one query"),
         (["from orders", "--column", "nope"], 1, "has a field 'nope'; the first has id, item"),
-        (["from orders", "--type", "nope=double"], 1, "has a field 'nope'"),
+        (["from orders", "--type", "ID=double"], 1, "has a field 'ID'"),
+        (["from orders", "--type", "_kye=double"], 1, "has a field '_kye'"),
+        (["from orders", "--type", "id.x=double"], 1, "has a field 'id.x'"),
+        (["from orders", "--compacted", "order"], 1, "'order', which the query does not read"),
+        (["from orders", "--compacted", "orders", "--not-compacted", "orders"], 2, "both name 'orders'"),
+        (["from orders", "--output", "o.csv", "--csv"], 2, "mutually exclusive"),
+        (["from orders", "--output", "o.json"], 1, "promises a format"),
+        (["select interval 1 day", "--output", "o.parquet"], 1, "Parquet cannot store"),
         (["from orders", "--type", "id=real"], 2, "expected the type bigint"),
         (["from orders", "--type", "id"], 2, "expected NAME=TYPE"),
         (["from orders", "--message", "Order"], 2, "requires --proto"),
@@ -219,6 +241,87 @@ def test_a_compacted_topic_is_a_table_in_a_query_and_a_full_copy_in_an_export(ot
     assert ottla("export", "customers", "latest.xlsx", "--latest").err == "wrote 1 row to latest.xlsx\n"
 
 
+@pytest.fixture
+def joined(ottla, ottla_broker):
+    """Count the orders with a customer. Ann has not changed since the first order, and Bob has changed twice."""
+    assert ottla("topics", "create", "customers", "-c", "cleanup.policy=compact").code == 0
+    for key, plan, time_ms in [("ann", "old", 0), ("bob", "old", 0), ("bob", "new", 5000)]:
+        ottla_broker.produce("customers", json.dumps({"plan": plan}), key=key, timestamp_ms=time_ms)
+    query = "select string_agg(plan, ' ' order by id) from customers join orders using (_key)"
+    return lambda *words: ottla("sql", query, "--csv", *words)
+
+
+@pytest.mark.parametrize(
+    ("words", "plans"),
+    [
+        (["--from", "@1970-01-01T00:00:01"], "new old"),
+        (["--from", "2"], "old"),
+        (["--until", "2"], "old new"),
+        (["--until", "-1"], "old new"),
+        (["--until", "@1970-01-01T00:00:02"], "old old"),
+    ],
+)
+def test_only_an_end_time_cuts_a_compacted_topic_that_is_joined_with_a_log(joined, words, plans):
+    result = joined(*words)
+    assert (result.out.splitlines()[1:], result.err) == ([plans], "")
+
+
+def test_a_partition_is_chosen_only_in_the_log_of_a_join(ottla, ottla_broker, joined):
+    ottla_broker.create_topic("sales", partitions=2)
+    ottla_broker.produce("sales", "{}", key="ann", partition=1)
+    query = "select plan from customers join sales using (_key)"
+    assert ottla("sql", query, "--csv", "-p", "1") == (0, "plan\nold\n", "")
+
+
+@pytest.mark.parametrize("query", ["select _key from customers", "with c as (from customers) select _key from c"])
+def test_a_start_cuts_a_compacted_topic_that_is_read_alone(ottla, joined, query):
+    assert ottla("sql", query, "--csv", "--from", "1") == (0, "_key\nbob\n", "")
+
+
+def test_a_reader_that_may_not_see_the_policies_states_each_of_them(ottla, ottla_broker, joined):
+    ottla_broker.faults.error("DescribeConfigs", "TOPIC_AUTHORIZATION_FAILED", times=None)
+    assert "DescribeConfigs; add --compacted customers or --not-compacted customers" in joined().err
+    assert (joined("--compacted", "customers").code, joined("--from", "2").code) == (1, 1)
+    stated = ("--compacted", "customers", "--not-compacted", "orders")
+    assert [joined(*stated, "--from", start).out.splitlines()[1] for start in "02"] == ["old new old", "old"]
+    assert ottla("sql", "select count(*) n from orders", "--csv", "--until", "2") == (0, "n\n2\n", "")
+
+
+def test_a_type_adds_a_field_to_the_first_topic_unless_another_has_it(ottla, ottla_broker):
+    ottla_broker.produce("prices", '{"item": "tea", "cents": 2}')
+    ottla_broker.create_topic("empty")
+    query = "select sum(o.refund.cents) a, sum(cents) b from orders o join prices using (item)"
+    types = ("--type", "refund.cents=bigint", "--type", "cents=bigint")
+    assert ottla("sql", query, "--csv", *types, "--topic", "prices") == (0, "a,b\n,4\n", "")
+    assert ottla("sql", "select sum(refund.cents) a, sum(cents) b from empty", "--csv", *types) == (0, "a,b\n,\n", "")
+
+
+def test_a_query_writes_the_formats_of_an_export(ottla, tmp_path):
+    query = ("sql", "select sum(id) n, '=1' f from orders", "--output")
+    assert ottla(*query, "o.parquet") == (0, "", "wrote 1 row to o.parquet\n")
+    assert parquet.read_table("o.parquet").to_pylist() == [{"n": 3, "f": "=1"}]
+    assert json.loads(ottla(*query, "o.xlsx", "--json").out) == {"file": "o.xlsx", "rows": 1}
+    assert list(openpyxl.load_workbook("o.xlsx").active.values) == [("n", "f"), (3, "=1")]
+    assert (ottla(*query, "o.csv").code, (tmp_path / "o.csv").read_text()) == (0, "n,f\n3,'=1\n")
+    assert "add --overwrite" in ottla(*query, "o.csv", "--exact").err
+    assert ottla(*query, "o.csv", "--exact", "--overwrite", "-q") == (0, "", "")
+    assert (tmp_path / "o.csv").read_text() == "n,f\n3,=1\n"
+
+
+def test_a_workbook_names_the_numbers_that_a_late_value_has_made_text(ottla, ottla_broker):
+    with sync.Producer(ottla_broker.address) as producer:
+        for rate in [*range(10), "<0.5", *range(10)]:
+            producer.send("t", json.dumps({"rate": str(rate), "name": "a"}), partition=0)
+    result = ottla("export", "t", "t.xlsx", "--sample", "1", "-q")
+    assert (result.code, result.err.count("\n"), "'rate' is text" in result.err, "<0.5" in result.err) == (
+        0,
+        1,
+        True,
+        True,
+    )
+    assert {type(row[0]) for row in openpyxl.load_workbook("t.xlsx").active.values} == {str}
+
+
 def test_an_export_behind_an_open_transaction_fails_and_leaves_no_file(ottla, ottla_broker, tmp_path):
     settings = ProducerSettings(transactional_id="slow")
     with sync.Producer(ottla_broker.address, settings=settings) as producer, producer.transaction():
@@ -233,7 +336,7 @@ def test_the_commands_look_beyond_the_sample(ottla, ottla_broker):
         for value in [*usual, '{"n": 2.5, "rare": 9.4, "late": "x"}', '{"rare": 100.25}', *usual]:
             producer.send("t", value, partition=0)
     result = ottla("sql", "select max(late), max(n), max(rare) from t", "--sample", "1", "--csv")
-    assert (result.out.split()[1], result.err) == ("x,2.5,100.25", "")
+    assert (result.out.split()[1], result.err) == ("x,2.50,100.25", "")
     assert ottla("export", "t", "t.parquet", "--sample", "1", "-q") == (0, "", "")
     assert parquet.read_table("t.parquet").slice(10, 1).to_pylist()[0]["late"] == "x"
 
@@ -247,14 +350,17 @@ def test_an_export_names_a_mixed_field_and_takes_its_type(ottla, ottla_broker):
     assert parquet.read_table("o.parquet").to_pydict() == {"id": ["0", "1", "2", "a7"], "_offset": [0, 1, 2, 3]}
 
 
-def test_the_cells_of_a_csv_file_get_their_types_on_request(ottla, tmp_path):
+def test_the_cells_of_a_csv_file_get_their_types_in_a_query_and_a_workbook_and_elsewhere_on_request(ottla, tmp_path):
     (tmp_path / "trips.csv").write_text("distance,paid\n0.0,yes\n0.4,no\n,no\n")
     assert ottla("produce", "trips", "trips.csv", "--input", "csv", "-q").code == 0
     words = ("sql", "select max(distance) d, count(distance) n from trips", "--csv", "--strict")
-    result = ottla(*words)
-    assert (result.code, result.out, "'distance' of 'trips' as text" in result.err) == (1, "", True)
     assert ottla(*words, "--no-infer-types") == (0, "d,n\n0.4,3\n", "")
-    assert ottla(*words, "--infer-types") == ottla(*words, "--type", "distance=double") == (0, "d,n\n0.4,2\n", "")
+    assert ottla(*words) == ottla(*words, "--type", "distance=double") == (0, "d,n\n0.4,2\n", "")
+    for name, options, cell in (("a.xlsx", [], 0.4), ("b.xlsx", ["--no-infer-types"], "0.4")):
+        assert ottla("export", "trips", name, "-q", *options) == (0, "", "")
+        assert list(openpyxl.load_workbook(name).active.values)[2][:2] == (cell, "no")
+    assert ottla("export", "trips", "plain.parquet", "-q") == (0, "", "")
+    assert parquet.read_table("plain.parquet")["distance"].to_pylist() == ["0.0", "0.4", ""]
     assert ottla("export", "trips", "t.parquet", "--infer-types", "-q") == (0, "", "")
     columns = parquet.read_table("t.parquet", columns=["distance", "paid"]).to_pydict()
     assert columns == {"distance": [0, Decimal("0.4"), None], "paid": [True, False, False]}
@@ -267,10 +373,13 @@ def test_the_user_says_how_numbers_and_times_are_written(ottla, ottla_broker):
     options = ("--decimal-mark", ",", "--time-format", "%d.%m.%Y %H:%M")
     (warning,) = ottla(*query, "--infer-types").err.splitlines()
     assert ("--decimal-mark ','" in warning, "--time-format '%d.%m.%Y %H:%M'" in warning) == (True, True)
-    for typing in (["--infer-types"], ["--type", "price=decimal(9,2)", "--type", "at=timestamp"]):
+    for typing in ([], ["--infer-types"], ["--type", "price=decimal(9,2)", "--type", "at=timestamp"]):
         assert ottla(*query, *typing, *options) == (0, "p,a\n1234.50,2026-01-02T09:05:00.000000\n", "")
     assert "--decimal-mark and --time-format read" in ottla(*query, "--type", "price=double").err
-    assert (ottla(*query, *options).code, ottla(*query, "--infer-types", "--time-format", "dd.MM").code) == (2, 2)
+    assert (
+        ottla(*query, *options, "--no-infer-types").code,
+        ottla(*query, "--infer-types", "--time-format", "dd.MM").code,
+    ) == (2, 2)
     ottla("export", "sales", "sales.parquet", "--infer-types", *options)
     ottla("produce", "copy", "sales.parquet", "--input", "parquet")
     assert [one.key for one in ottla_broker.records("copy")] == [b"1.234,50", b"99,95"]
@@ -346,7 +455,7 @@ def test_the_advice_on_a_row_of_units_keeps_the_values_of_other_fields(ottla, ot
         ottla_broker.produce("panels", json.dumps({"power": power, "price": price}))
     command = ("sql", "select max(power) a, sum(price) b from panels", "--csv", "--strict", "--sample", "1", *given)
     advice = re.search(r"--on-error column( --\S+ \S+)*", ottla(*command).err)[0]
-    assert ottla(*command, *advice.split()) == (0, "a,b\n200.0,42.5\n", "")
+    assert ottla(*command, *advice.split()) == (0, "a,b\n200.0,42.50\n", "")
 
 
 def test_an_export_is_read_by_duckdb_and_replaces_a_file_only_on_request(ottla):
@@ -367,11 +476,12 @@ def test_a_missing_library_is_named(ottla, monkeypatch, words):
     assert (result.code, "[tables]" in result.err) == (1, True)
 
 
-def test_a_signal_during_an_export_leaves_no_file(ottla, monkeypatch, tmp_path):
-    monkeypatch.setattr("ottla.tables.scan.TopicScan._batch", lambda *_: signal.raise_signal(signal.SIGTERM))
+@pytest.mark.parametrize("words", [("export", "orders"), ("sql", "from orders", "--output")])
+def test_a_signal_during_an_export_leaves_no_file(ottla, monkeypatch, tmp_path, words):
+    monkeypatch.setattr(parquet.ParquetWriter, "write_batch", lambda *_: signal.raise_signal(signal.SIGTERM))
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     try:
-        assert ottla("export", "orders", "o.parquet") == (143, "", "")
+        assert ottla(*words, "o.parquet") == (143, "", "")
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)

@@ -1,10 +1,10 @@
 """What `ottla sql` and `ottla export` share: the options that select a table, and its errors."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
-from functools import partial, wraps
+from dataclasses import replace
+from functools import wraps
 from typing import Any, Final, cast
 
 import click
@@ -32,11 +32,12 @@ lazy from ottla.client.sync import Admin
 lazy from ottla.schemas.extra import MissingExtra
 lazy from ottla.schemas.model import InvalidSchema
 lazy from ottla.tables.choosing import parse_type
-lazy from ottla.tables.errors import RecordMismatch, TableError, Unfit
+lazy from ottla.tables.errors import RecordMismatch, TableError, Unfit, UnknownPolicy
 lazy from ottla.tables.extra import require_extra
 lazy from ottla.tables.formats.protobuf import ProtobufReader
 lazy from ottla.tables.formats.readers import FormatReader
 lazy from ottla.tables.notation import Notation, checked_formats
+lazy from ottla.tables.queries.topics import QueryTopics, Selection
 lazy from ottla.tables.ranges import TopicSource
 lazy from ottla.tables.sampling import ScanOptions
 lazy from ottla.tables.scan import TopicScan
@@ -46,20 +47,45 @@ _UNPARSED_STRING: Final = re.compile(r"expected (int|double|decimal|date|timesta
 _ARGUMENTS: Final = ("latest", "format", "key_format", "infer_types", "sample")
 
 
-type OpenTopic = Callable[[str], TopicScan]
-"""As the type of a field, this would import pyarrow. An alias is evaluated only on demand."""
-
-
-@dataclass(frozen=True)
 class Topics:
-    """The cluster's topics. `scan` opens one with the command's options, and `names` lists them.
+    """The cluster's topics, with the records and the options that the user has chosen."""
 
-    Unless the user has chosen, `scan` gives a compacted topic its latest records, and `copy` gives it all records.
-    """
+    def __init__(self, bootstrap: str, selection: Selection, options: ScanOptions, *, shows_progress: bool) -> None:
+        self._bootstrap, self._settings = bootstrap, cluster_settings()
+        self._selection, self._options = selection, options
+        self._shows_progress = shows_progress
 
-    scan: OpenTopic
-    copy: OpenTopic
-    names: Callable[[], list[str]]
+    def names(self) -> list[str]:
+        with Admin(self._bootstrap, cluster=self._settings) as admin:
+            return [topic.name for topic in admin.list_topics()]
+
+    def copy(self, topic: str, *, is_for_analysis: bool) -> TopicScan:
+        """Open a topic with all its records, unless the user has chosen --latest."""
+        options = replace(self._checked_options(is_for_analysis), latest=bool(self._options.latest))
+        return self._open(topic, self._selection, options)
+
+    def for_query(self, policies: Mapping[str, bool]) -> QueryTopics:
+        """`policies` says whether single topics are compacted."""
+        options = self._checked_options(is_for_analysis=True)
+        return QueryTopics(
+            self._open, lambda name: self._source(name).is_compacted(), self._selection, options, policies
+        )
+
+    def _checked_options(self, is_for_analysis: bool) -> ScanOptions:
+        options = replace(self._options, is_for_analysis=is_for_analysis)
+        if any(options.notation) and not (options.infers or options.types):
+            raise click.UsageError("--decimal-mark and --time-format require --infer-types or --type")
+        return options
+
+    def _source(self, topic: str) -> TopicSource:
+        return TopicSource(self._bootstrap, topic, self._settings, self._shows_progress)
+
+    def _open(self, topic: str, selection: Selection, options: ScanOptions) -> TopicScan:
+        source = self._source(topic)
+        try:
+            return TopicScan.sampled(source, source.resolve(*selection), options)
+        except UnknownTopicOrPartition as error:
+            raise error if "has no partition" in str(error) else no_topic(topic) from None
 
 
 def _sample(ctx: click.Context, parameter: click.Parameter, value: str) -> int | None:
@@ -106,19 +132,20 @@ _OPTIONS: Final = (
     click.option(
         "--infer-types/--no-infer-types",
         default=None,
-        help="Read strings as the numbers, booleans, dates or times that they all are, and empty ones as null.",
+        help="Read strings as the numbers, booleans, dates or times that they all are, and empty ones as null. "
+        "Queries and workbooks do so by default, except for possible codes and versions.",
     ),
     click.option(
         "--decimal-mark",
         type=click.Choice(DECIMAL_MARKS),
-        help="For --infer-types and --type: the mark in numbers, which may then have separators of thousands.",
+        help="For inferred and given types: the mark in numbers, which may then have separators of thousands.",
     ),
     click.option(
         "--time-format",
         "time_formats",
         multiple=True,
         metavar="FORMAT",
-        help="For --infer-types and --type: a format of strptime, such as '%d.%m.%Y %H:%M'; repeat for more.",
+        help="For inferred and given types: a format of strptime, such as '%d.%m.%Y %H:%M'; repeat for more.",
     ),
     click.option(
         "--sample",
@@ -150,7 +177,7 @@ def table_options[F: Callable[..., Any]](command: F) -> F:
         require_tables("pyarrow")
         start = position_of(arguments.pop("start"), READ_FROM, "--from")
         end = position_of(arguments.pop("end"), READ_UNTIL, "--until")
-        partitions, settings = arguments.pop("partitions") or None, cluster_settings()
+        selection = Selection(arguments.pop("partitions") or None, start, end)
         if arguments.pop("message"):
             raise click.UsageError("--message requires --proto")
         options = ScanOptions(
@@ -162,24 +189,9 @@ def table_options[F: Callable[..., Any]](command: F) -> F:
             registry=_registry(),
             widens=True,
         )
-        if any(options.notation) and not (options.infer_types or options.types):
-            raise click.UsageError("--decimal-mark and --time-format require --infer-types or --type")
         if (proto := arguments.pop("proto")) is not None:
             options = replace(options, readers=_proto_readers(proto, options.format, options.key_format))
-
-        def open_topic(options: ScanOptions, topic: str) -> TopicScan:
-            source = TopicSource(bootstrap, topic, settings, not arguments["quiet"])
-            try:
-                return TopicScan.sampled(source, source.resolve(partitions, start, end), options)
-            except UnknownTopicOrPartition as error:
-                raise error if "has no partition" in str(error) else no_topic(topic) from None
-
-        def list_topics() -> list[str]:
-            with Admin(bootstrap, cluster=settings) as admin:
-                return [topic.name for topic in admin.list_topics()]
-
-        for_copy = replace(options, latest=bool(options.latest))
-        topics = Topics(partial(open_topic, options), partial(open_topic, for_copy), list_topics)
+        topics = Topics(bootstrap, selection, options, shows_progress=not arguments["quiet"])
         return command(topics=topics, **arguments)
 
     return with_options(bootstrap_option(cast(F, invoke)), *_OPTIONS)
@@ -241,6 +253,8 @@ def table_errors() -> Iterator[None]:
         if _UNPARSED_STRING.search(error.problem):
             hint = f"--decimal-mark and --time-format read other spellings, {hint}"
         raise Refused(f"{error.topic}-{error.partition} at offset {error.offset}: {error.problem}; {hint}") from None
+    except UnknownPolicy as error:
+        raise Refused(f"{error.problem}; add --compacted {error.topic} or --not-compacted {error.topic}") from None
     except RegistryUnavailable as error:
         raise Unreachable(str(registry_outage(error))) from None  # these commands give 3 for any outage
     except (TableError, Unfit, RegistryError, InvalidSchema, MissingExtra) as error:

@@ -12,9 +12,10 @@ from ottla.client.registry.client import RegistryClient
 from ottla.records.record import Headers, Record
 from ottla.search.errors import Unexaminable
 from ottla.search.wrappers import split_envelope
-from ottla.tables.columns import ReadAs, filled, mapped, merged, with_room
+from ottla.tables.columns import NO_FIELDS, ReadAs, filled, mapped, merged, with_room
 from ottla.tables.errors import TableError, Unfit
 from ottla.tables.formats.connect import ConnectReader
+from ottla.tables.formats.json_schemas import completed
 from ottla.tables.formats.json_values import JsonReader, outlines_of
 from ottla.tables.formats.readers import FormatReader, PlainReader
 from ottla.tables.formats.registered import RegisteredReaders
@@ -64,22 +65,30 @@ class PartDecoder:
         self._types: dict[FormatReader | None, pa.DataType] = {}
         if self._reader is not None:
             self._types[self._reader] = self._reader.learn([])
+        self._registered: RegisteredReaders | None = None
+        self._declared = pa.null()
+        """What JSON Schemas say of the fields."""
         if source == "registry":
             if registry is None:
                 raise TableError(f"the {part}s of {topic!r} name schemas; give a registry, or choose the format bytes")
-            readers = RegisteredReaders(registry, topic, part, JsonReader(maps))
+            readers = self._registered = RegisteredReaders(registry, topic, part, JsonReader(maps))
             self._find, self._types[None] = readers.find, readers.latest_type
         self.learnt_type, self.has_seen_all = pa.null(), False
 
     @property
     def type(self) -> pa.DataType:
         """The type to read the records as. Decimals get room for more digits than were seen."""
-        return mapped(self.learnt_type, lambda _, leaf: with_room(leaf))
+        return mapped(completed(self.learnt_type, self._declared, takes_types=True), lambda _, leaf: with_room(leaf))
 
     @property
     def reads_json(self) -> bool:
         """Whether any of the records are JSON whose type is inferred, also under a JSON Schema."""
         return any(isinstance(reader, JsonReader) for reader in self._types)
+
+    @property
+    def has_declared_types(self) -> bool:
+        """Whether the records are Avro or Protobuf."""
+        return self.format in ("registry", "proto") and not self.reads_json
 
     def learn(self, records: list[Record]) -> None:
         """Find a type for these records too."""
@@ -97,6 +106,11 @@ class PartDecoder:
     def settle(self, *, only_open: bool = False) -> None:
         """Apply the inferred types. With `only_open`, change only undecided fields, such as those that were null."""
         kind = reduce(merged, self._types.values(), pa.null())
+        if self._registered is not None:
+            self._declared = self._registered.declared_type()
+        if pa.types.is_null(kind) and pa.types.is_struct(self._declared):
+            kind = NO_FIELDS
+        kind = completed(kind, self._declared, takes_types=False)  # the added fields are open, since values may follow
         self.learnt_type = filled(self.learnt_type, kind) if only_open and not self._was_guess else kind
 
     def decode(self, records: list[Record], target: ReadAs, *, stops_early: bool) -> tuple[pa.Array, dict[int, str]]:

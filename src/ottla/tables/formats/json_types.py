@@ -99,7 +99,7 @@ class Inference:
             for name, value in members.items():
                 by_name[name].append(value)
         all_names = self._fields.keys() | by_name.keys()
-        if len(all_names) > MAX_FIELDS or not all(map(_is_name, by_name)):
+        if len(all_names) > MAX_FIELDS or not all(map(is_name, by_name)):
             self._fields = None
             return
         for name, values in by_name.items():
@@ -144,7 +144,7 @@ def names_inside(field: str, names: Iterable[str]) -> frozenset[str]:
     return frozenset(name[len(field) + 1 :] for name in names if name == field or name.startswith(f"{field}."))
 
 
-def _is_name(name: str) -> bool:
+def is_name(name: str) -> bool:
     """Arrow's interfaces end a name at a zero byte and need UTF-8, and DuckDB has no empty names."""
     is_utf8 = name.encode(errors="ignore").decode() == name  # JSON can spell a lone surrogate
     return is_utf8 and name != "" and "\0" not in name

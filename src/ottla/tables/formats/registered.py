@@ -13,6 +13,7 @@ from ottla.records.record import Headers
 from ottla.schemas.model import InvalidSchema, SchemaType
 from ottla.tables.errors import Unfit
 from ottla.tables.extra import require_extra
+from ottla.tables.formats.json_schemas import declared_type
 from ottla.tables.formats.readers import FormatReader, PlainReader, TypedReader
 lazy from ottla.schemas.protobuf.indexes import read_indexes
 lazy from ottla.tables.formats.avro import AvroReader
@@ -36,12 +37,19 @@ class RegisteredReaders:
         self._finders: dict[int | str, Finder | str] = {}
         self._by_prefix: dict[bytes, Finder] = {}
         self._json = json_reader
+        self._json_schemas: list[Any] = []
         self._latest: Any = None
         self.latest_type = pa.null()
         found = shared_loop().run(unless_missing(registry.version(f"{topic}-{part}")))
         if found is not None and found.schema.type is SchemaType.AVRO:
             self._latest = self._avro(shared_loop().run(registry.parse(found.schema)))
             self.latest_type = self._latest.learn([])
+        elif found is not None and found.schema.type is SchemaType.JSON:  # so that an empty topic has columns
+            self._finders[found.id] = self._load(found.id)
+
+    def declared_type(self) -> pa.DataType:
+        """Return the fields of the subject's latest JSON Schema, and of those that the records so far have named."""
+        return declared_type([schema.root for schema in self._json_schemas])
 
     def find(self, data: bytes, headers: Headers) -> tuple[FormatReader, bytes]:
         """Return a reader and its payload. Raises `ValueError`."""
@@ -65,6 +73,8 @@ class RegisteredReaders:
             schema, parsed = found
             if schema.type is SchemaType.PROTOBUF:
                 return partial(_find_message, parsed, {})
+            if schema.type is SchemaType.JSON:
+                self._json_schemas.append(parsed)
             reader = self._avro(parsed) if schema.type is SchemaType.AVRO else self._json
         except InvalidSchema as error:
             return f"schema {schema_id} cannot be used: {error}"
