@@ -22,7 +22,6 @@ from google.protobuf import (
 )
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
 
-
 TEXTS = ["", "A", "B", "ab", "19.90", "NaN", "null", "2026-03-04", '"q"', "£ü", "🦦\u2028\n\0", '{"long":1}', "x" * 70]
 KEYS = ["id", "x", "long", "string", "map", "array", "null", "shop.T1", "T2", "ü"]
 DOUBLES = [0.0, -0.0, 1.0, 0.1, 1e-300, 2.0**63, 1 / 3, math.inf, math.nan]
