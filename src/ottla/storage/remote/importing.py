@@ -75,6 +75,7 @@ def _converted_segments(logs: RecordLog, partition: TopicPartition, offset: int,
     while offset < end:
         with TemporaryDirectory(prefix="ottla-import-") as directory:
             segment = Segment(filesystem, OpenFiles(filesystem, 1), directory, offset, LogConfig())
+            segment.file.is_new = True
             try:
                 while offset < end and segment.size_bytes < _CONVERTED_SEGMENT_BYTES:
                     data = next(iter(logs.read(partition, offset, limit).spans), None)
