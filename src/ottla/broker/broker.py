@@ -44,6 +44,7 @@ from ottla.errors import (
     KafkaError,
     KafkaStorageError,
     NotLeaderOrFollower,
+    PolicyViolation,
     RecordValidationFailed,
     UnknownTopicOrPartition,
 )
@@ -52,6 +53,7 @@ from ottla.health.retries import TaskRetries
 from ottla.model import (
     NO_OFFSET,
     OFFSETS_TOPIC,
+    SCHEMAS_TOPIC,
     TopicId,
     TopicPartition,
     TxnMarker,
@@ -317,6 +319,15 @@ class Broker:
         if self.metadata.is_read_only:
             raise refuse_change()
 
+    def check_deletable(self, topic: str) -> None:
+        """Raise `PolicyViolation` if no client may delete this topic or its records."""
+        if topic == SCHEMAS_TOPIC and self.config.text("ottla.registry.address"):
+            raise PolicyViolation(
+                f"{topic} holds the schemas of this broker's registry. Without them, their ids would be given to other "
+                "schemas, and old records would be decoded wrongly. To delete them anyway, restart the broker without "
+                "its registry first."
+            )
+
     # -- records --------------------------------------------------------------------------------------------------
 
     def append(
@@ -398,11 +409,13 @@ class Broker:
     def delete_records(self, topic: str, number: int, before_offset: int) -> int:
         """Delete the records below an offset and return the new log start offset.
 
-        Raises `InvalidTopicException` for internal topics, and as `partition` and `Partition.delete_records`.
+        Raises `InvalidTopicException` for internal topics, and as `partition`, `check_deletable` and
+        `Partition.delete_records`.
         """
         partition = self.partition(topic, number)
         self.check_writable()
         check_not_internal(topic)
+        self.check_deletable(topic)
         try:
             return partition.delete_records(before_offset)
         finally:  # a trim that is still pending may be in effect

@@ -19,6 +19,7 @@ from ottla.broker.metadata.control import (
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import ListenerImage, MetadataView
 from ottla.broker.metadata.local_controller import LocalController
+from ottla.broker.metadata.lost_ids import epochs_to_skip, ids_to_skip, skip_lost_ids
 from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.broker.metadata.records import encode_record
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
@@ -64,7 +65,6 @@ from ottla.storage.partitions.registry import directory_paths
 from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
 from ottla.system.random_ids import random_uuid
 lazy from ottla.broker.adapters.jafka_topics import ByteLogs, take_over
-lazy from ottla.broker.metadata.lost_ids import skip_lost_ids
 lazy from ottla.storage.cleanup.size_cap import CapUsage
 lazy from ottla.storage.fs.read_only import OverlayFileSystem, ReadOnlyFiles
 
@@ -73,7 +73,7 @@ _log = logging.getLogger(__name__)
 METADATA_FORMAT_LEVEL: Final = 33
 """The `metadata.version` of new directories: that of Kafka 4.4."""
 _MAX_AGE_MS: Final = 10 * 365 * 86_400_000
-"""Keeps a wrong file time from using up the producer ids."""
+"""Keeps a wrong time from using up the producer ids."""
 
 
 class LocalEngine:
@@ -132,7 +132,8 @@ class LocalEngine:
             self._metadata.load()
             self._check_directories(self._metadata.view)
             retention = read_retention(self._filesystem, self._metadata_log.directory.path)
-            check_protection(self._metadata, retention, is_read_only=self._is_read_only)
+            settings = self._metadata.settings.values
+            check_protection(self._metadata.view, settings, retention, is_read_only=self._is_read_only)
         offsets_codec = Codec.of(self._config.integer("offsets.topic.compression.codec"))
         state = LocalStateStore(self._log, self._clock, offsets_codec)
         return EngineParts(
@@ -169,6 +170,10 @@ class LocalEngine:
             assigned = assigned_partitions(self._metadata.view, self._config.node_id)
             self._log.review_losses(assigned)
             self._log.loader.registry.identify_strays(assigned)
+            has_lost_metadata = self._metadata_log.was_truncated_by_repair or loaded.is_behind(known)
+            if not self._is_read_only and (has_lost_metadata or self._is_restored):
+                # A repair from a backup tells the two histories of the metadata log apart by their epochs.
+                self._metadata_log.skip_epochs(epochs_to_skip(self._age_at_restore_ms()))
             self._metadata.begin()
             write_stamps(self._filesystem, self._log.all_directories, self._metadata_log.directory)
             self._metadata_log.has_space()  # the reserves come first: recovery takes whatever space is left
@@ -179,13 +184,13 @@ class LocalEngine:
                 await asyncio.to_thread(self._log.recover, self._log_config)
         self._is_recovered = True
         self._metadata.settings.watch(self._apply_settings)
-        self._metadata.register(self._identity(self._meta, listeners))
+        self._metadata.register(self._identity(self._meta, listeners), self._count_skipped_ids(loaded))
         if not self._is_read_only:
             if self._is_restored:
                 backup_ms = read_backup_time(self._filesystem, self._metadata_log.directory.path)
                 self._metadata.commit(Decision(begin_pause(self._metadata.view, backup_ms), None))
             self._metadata.commit(decide_end_of_pause(self._metadata.view, self._clock.wall_ms()))
-            if self._metadata_log.was_truncated_by_repair or loaded.is_behind(known) or self._is_restored:
+            if has_lost_metadata or self._is_restored:
                 self._skip_lost_ids(known)
             store_retention(self._filesystem, self._metadata_log.directory.path, format_retention(self._config))
             self._log.metadata_progress = self._find_durable_progress
@@ -385,16 +390,33 @@ class LocalEngine:
             self._durable_progress = self._progress
         return self._durable_progress
 
+    def _count_skipped_ids(self, loaded: MetadataProgress) -> int:
+        """Return how many producer ids this start skips, in case its directory is an old copy that was put back.
+
+        Nothing shows that. But a producer from before the rollback may still run, and if a new one got the same id,
+        the records of one would be dropped as repeats of the other's. Every start of this copy finds the same last
+        record, so a later start skips further than an earlier one can have counted.
+        """
+        if self._is_read_only or not loaded.end_offset:
+            return 0
+        return ids_to_skip(self._time_since(self._metadata_log.last_change_ms))
+
+    def _age_at_restore_ms(self) -> int:
+        """Return the cluster's age at the first start after a restore, and otherwise 0. Raises `OSError`."""
+        path = f"{self._metadata_log.directory.path}/{META_PROPERTIES}"
+        return self._time_since(self._filesystem.modified_ms(path)) if self._is_restored else 0
+
+    def _time_since(self, time_ms: int) -> int:
+        return max(self._clock.wall_ms() - time_ms, 0) % _MAX_AGE_MS
+
     def _skip_lost_ids(self, known: MetadataProgress) -> None:
-        age_ms, restored_ms = 0, None
+        restored_ms = None
         if self._is_restored:
             _log.info("this is the first start after a restore: earlier group members and transactions are fenced")
             restored_ms = self._clock.wall_ms()
-            created_ms = self._filesystem.modified_ms(f"{self._metadata_log.directory.path}/{META_PROPERTIES}")
-            age_ms = max(restored_ms - created_ms, 0) % _MAX_AGE_MS
         else:
             _log.warning("the metadata was cut or is an older copy, so the topics that it lacks are not served")
-        skip_lost_ids(self._metadata, known.next_producer_id, age_ms, restored_ms)
+        skip_lost_ids(self._metadata, known.next_producer_id, self._age_at_restore_ms(), restored_ms)
         with suppress(OSError):  # as on a full disk; the next startup skips more ids
             self._metadata.snapshot()  # makes the records durable, and keeps them from a later cut
             self._metadata_log.forget_truncation()

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from ottla.broker.metadata.controller import MetadataController
-from ottla.config.broker_config import STANDARD_AUTHORIZER
+from ottla.broker.metadata.image import MetadataView
+from ottla.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig
 from ottla.config.retention_settings import describe_vanished_retention
 from ottla.engines.base import StartError
 from ottla.system.addresses import is_loopback_host
@@ -11,16 +11,15 @@ from ottla.system.addresses import is_loopback_host
 _AUTHORIZER: Final = "authorizer.class.name"
 
 
-def check_protection(metadata: MetadataController, retention: str, *, is_read_only: bool) -> None:
+def check_protection(view: MetadataView, config: BrokerConfig, retention: str, *, is_read_only: bool) -> None:
     """Raise `StartError` if the broker would ignore its ACLs, or lacks a setting of the `retention` of its last run.
 
     A restore drill serves a backup read-only, without its properties file. Such a broker deletes nothing, and on
-    loopback no other host can reach it.
+    loopback no other host can reach it. `config` must include the dynamic settings.
     """
-    config = metadata.settings.values
     if not is_read_only and (reason := describe_vanished_retention(retention, config)):
         raise StartError(reason)
-    ignores_acls = len(metadata.view.access_rules) > 0 and _AUTHORIZER not in config.raw
+    ignores_acls = len(view.access_rules) > 0 and _AUTHORIZER not in config.raw
     if ignores_acls and not (is_read_only and all(is_loopback_host(one.host) for one in config.listeners)):
         raise StartError(
             f"the data has ACLs, which this broker would ignore; set {_AUTHORIZER}={STANDARD_AUTHORIZER}, or give "

@@ -205,6 +205,7 @@ class JafkaTopics:
         found = self.broker.find_topic(topic)
         if found is None:
             return 0
+        self.broker.check_deletable(topic)
         self._track(self.broker.metadata.delete_topics([TopicReference(name=topic)]))
         if self.broker.find_topic(topic) is not None:
             return 0

@@ -19,6 +19,7 @@ from ottla.broker.metadata.records import (
     AbortTransactionRecord,
     MetadataRecord,
     PartitionChangeRecord,
+    ProducerIdsRecord,
     RemoveTopicRecord,
     encode_record,
 )
@@ -150,11 +151,17 @@ class LocalController(MetadataController):
             self._append([AbortTransactionRecord(reason="the controller stopped during the transaction")])
         self._state.raise_leader_epochs()
 
-    def register(self, identity: BrokerIdentity) -> None:
+    def register(self, identity: BrokerIdentity, skipped_producer_ids: int = 0) -> None:
         """Register and unfence this broker with the listeners in `identity`."""
         self._identity = identity
         self._broker_epoch = self._store.next_offset
-        self._append([registration_record(identity, broker_epoch=self._broker_epoch)])
+        records: list[MetadataRecord] = [registration_record(identity, broker_epoch=self._broker_epoch)]
+        if skipped_producer_ids:  # in the same batch, because the next start measures its skip from this one
+            next_id = self._state.next_producer_id + skipped_producer_ids
+            records.append(
+                ProducerIdsRecord(broker_id=identity.node_id, broker_epoch=self._broker_epoch, next_producer_id=next_id)
+            )
+        self._append(records)
         self._append([unfence_record(identity.node_id, broker_epoch=self._broker_epoch)])
 
     def watch_snapshot_age(self, timers: Timers, clock: Clock) -> None:

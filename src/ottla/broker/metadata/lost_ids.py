@@ -22,6 +22,16 @@ _MS_PER_EPOCH: Final = 60_000
 _MS_PER_PRODUCER_ID: Final = 10
 
 
+def ids_to_skip(age_ms: int) -> int:
+    """Return more producer ids than a broker hands out in this time."""
+    return age_ms // _MS_PER_PRODUCER_ID
+
+
+def epochs_to_skip(age_ms: int) -> int:
+    """Return more leader epochs than a broker of this age can have used since its backup."""
+    return EPOCH_MARGIN + age_ms // _MS_PER_EPOCH
+
+
 def skip_epochs(topic: TopicImage, count: int) -> list[PartitionImage]:
     """Return a topic's partitions with leader epochs that are higher by at least `count`."""
     if topic.name != OFFSETS_TOPIC:
@@ -54,8 +64,8 @@ def skip_lost_ids(
     # Each skip raises ids and epochs together. If the lost metadata was two margins of ids ahead, it had skipped
     # twice, so clients may know epochs that are two margins ahead, and this skip needs three.
     lost_skips = round(lost_ids / PRODUCER_ID_MARGIN)
-    epochs = EPOCH_MARGIN * (lost_skips + 1) + age_ms // _MS_PER_EPOCH
-    next_id = max(state.next_producer_id, known_producer_id) + PRODUCER_ID_MARGIN + age_ms // _MS_PER_PRODUCER_ID
+    epochs = EPOCH_MARGIN * lost_skips + epochs_to_skip(age_ms)
+    next_id = max(state.next_producer_id, known_producer_id) + PRODUCER_ID_MARGIN + ids_to_skip(age_ms)
     mark = [] if restored_ms is None else mark_restore(state, restored_ms, next_id, epochs).records()
     for topic in list(state.topics()):
         raised = skip_epochs(topic, epochs)

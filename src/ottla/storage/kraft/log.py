@@ -111,6 +111,7 @@ class MetadataLog:
         "_segments",
         "_snapshots",
         "directory",
+        "last_change_ms",
         "record_bytes_since_snapshot",
     )
 
@@ -149,6 +150,8 @@ class MetadataLog:
         self._reserved_bytes = 0
         self._may_lack_reserve = False
         self.record_bytes_since_snapshot = 0
+        self.last_change_ms = 0
+        """The time of the last batch that `load` has yielded. The leader change of a failed start is no such batch."""
 
     @property
     def leader_epoch(self) -> int:
@@ -248,6 +251,10 @@ class MetadataLog:
             )
         if self.next_offset == 0:
             self._check_no_partitions()
+
+    def skip_epochs(self, count: int) -> None:
+        """Make `become_leader` leave out the epochs that a replaced history of this log may have used."""
+        self._leader_epoch = max(self._leader_epoch, self._log.epochs.latest_epoch) + count
 
     def become_leader(self) -> int:
         """Persist and return a new epoch, and append its leader-change record. Call `load` first.
@@ -352,6 +359,7 @@ class MetadataLog:
                 self._snapshots.keep_voters(batch)
             else:
                 records = [StateRecord(record.key, record.value) for record in batch.records()]
+                self.last_change_ms = batch.max_timestamp
                 yield StateBatch(batch.base_offset, batch.max_timestamp, records)
 
     def append(self, shard: Shard, records: Sequence[StateRecord], epoch: int) -> Ticket:
@@ -460,7 +468,7 @@ def _with_remedy() -> Iterator[None]:
     try:
         yield
     except KafkaStorageError as error:
-        remedy = "restore the metadata log from a backup, or run `ottla storage repair` on its log directory"
+        remedy = "run `ottla storage repair` on its log directory, first with --from-backup if you have a backup"
         raise KafkaStorageError(f"{error}; {remedy}") from error
 
 

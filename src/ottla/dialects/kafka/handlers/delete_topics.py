@@ -61,6 +61,10 @@ def _rejection(context: RequestContext, reference: TopicReference) -> DeletedTop
         return None if error is None else DeletedTopic(*reference, missing)
     if error is not None:
         return DeletedTopic(name, reference.topic_id, error)
+    try:
+        context.broker.check_deletable(name)
+    except KafkaError as refusal:
+        return DeletedTopic(name, topic.topic_id, refusal)
     may_reject = context.api_version >= QUOTA_ERROR_FROM_VERSION
     if context.quota is not None and not context.quota.admit_mutation(len(topic.partitions), may_reject=may_reject):
         return DeletedTopic(name, topic.topic_id, ThrottlingQuotaExceeded())
