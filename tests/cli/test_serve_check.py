@@ -7,6 +7,8 @@ import subprocess
 import pytest
 
 from ottla.cli.common.log_format import with_priority
+from ottla.client import sync
+from ottla.client.admin.configs import ConfigResource
 from ottla.security.tls.certificates import create_authority, issue_certificate
 from ottla.system.addresses import LOCAL_HOSTS
 from tests.support.process import SECONDS, command, refused, started
@@ -81,3 +83,15 @@ def test_each_line_of_a_traceback_has_the_priority_unless_standard_error_was_red
     assert with_priority("sent", logging.DEBUG) == "<7>sent"
     monkeypatch.setenv("JOURNAL_STREAM", f"{status.st_dev}:{status.st_ino + 1}")
     assert with_priority("failed", logging.ERROR) == "failed"
+
+
+def test_a_check_finds_a_vanished_retention_setting_unless_a_stored_one_replaces_it(tmp_path):
+    check = [*command(tmp_path), "--check"]
+    with started(tmp_path, "log.retention.hours=720") as broker, sync.Admin(broker.address) as admin:
+        code, log = refused(check)
+        assert (code, "-o log.retention.hours=720" in log) == (2, True), log
+        admin.alter_configs({ConfigResource.broker(1): {"log.retention.ms": "-1"}})
+        assert refused(check)[0] == 0
+    (tmp_path / "meta.properties").write_text("damaged")
+    code, log = refused(check)
+    assert (code, "the stored settings cannot be read" in log) == (0, True), log

@@ -212,3 +212,9 @@ def test_an_environment_variable_may_name_one_listener() -> None:
         "listener.name.plaintext.max.connections": "5",
         "listener.name.in_side.scram-sha-256.sasl.jaas.config": "line",
     }
+
+
+@pytest.mark.parametrize("topic", ["offsets.topic", "transaction.state.log", "share.coordinator.state.topic"])
+def test_a_segment_size_with_which_an_internal_topic_cannot_be_created_is_refused(topic):
+    with pytest.raises(ConfigError, match=rf"{topic}\.segment\.bytes.*1048576"):
+        BrokerConfig.from_properties({f"{topic}.segment.bytes": "1000000"})

@@ -452,6 +452,9 @@ class BrokerConfig:
                 value = self.explicit(name)
                 if value is not None and factor == 1:
                     setting.check(name, value)
+        for topic in ("offsets.topic", "transaction.state.log", "share.coordinator.state.topic"):
+            name = f"{topic}.segment.bytes"  # the broker could not create that internal topic
+            TOPIC_SETTINGS["segment.bytes"].check(name, self.integer(name))
 
     def _check_codec(self, name: str) -> None:
         if not 0 <= self.integer(name) <= LAST_CODEC:

@@ -1,8 +1,8 @@
-"""`ottla serve --check`: the parts of a startup that need only the settings and the files that they name.
+"""`ottla serve --check`: the parts of a startup that need only the settings, the files they name, and the metadata.
 
-A broker with the same settings may be running, so nothing here binds a port, opens a log directory or joins a cluster.
-The check therefore does not know the dynamic settings, and finds neither a wrong `node.id` nor an invalid user in
-`ottla.scram.initial.users`. It does use the network if it has to download the signing keys of an OAuth provider.
+A broker with the same settings may be running, so nothing here binds a port, locks a log directory or joins a cluster.
+The check finds neither a wrong `node.id` nor an invalid user in `ottla.scram.initial.users`, and it does not know a
+cluster's stored settings. It does use the network if it has to download the signing keys of an OAuth provider.
 """
 
 import argparse
@@ -12,10 +12,19 @@ import logging
 from ottla.broker.security.review import configured_findings
 from ottla.clock import SystemClock
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.current_config import CurrentConfig
 from ottla.config.listeners import Listener
+from ottla.config.resource_type import ResourceType
 from ottla.config.values import ConfigError
+from ottla.engines.base import StartError
+from ottla.engines.expected_logs import read_metadata
+from ottla.engines.protection import check_protection
+from ottla.model import METADATA_PARTITION
 from ottla.security.sasl.server import load_mechanisms
 from ottla.security.tls.server import ServerTls
+from ottla.storage.backup.state import read_retention
+from ottla.storage.fs.read_only import read_only_filesystem
+from ottla.storage.partitions.registry import directory_paths
 from ottla.web.listening import parse_address
 lazy from ottla.cli.serve.port import load_port_tls
 lazy from ottla.cli.serve.registry import read_registry_options
@@ -33,6 +42,8 @@ def check_settings(config: BrokerConfig, options: argparse.Namespace) -> None:
         _check_listener(config, listener)
     if config.is_clustered:
         _check_cluster(config)
+    else:
+        _check_against_data(config, is_read_only=options.read_only is not None)
     if options.http is not None:
         parse_address("--http", options.http)
         if options.http_tls:
@@ -40,6 +51,28 @@ def check_settings(config: BrokerConfig, options: argparse.Namespace) -> None:
     if options.registry is not None:
         parse_address("--registry", options.registry)
         read_registry_options(config, options)
+
+
+def _check_against_data(config: BrokerConfig, *, is_read_only: bool) -> None:
+    """A start refuses settings that protect the data less than those of the last run."""
+    files = read_only_filesystem()
+    try:
+        home = next((path for path in directory_paths(config) if files.exists(f"{path}/{METADATA_PARTITION}")), None)
+        if home is None:  # a new broker
+            return
+        retention, metadata = read_retention(files, home), read_metadata(files, home)
+        cause = f"{home} has no readable metadata"
+    except OSError as error:
+        retention, metadata, cause = "", None, str(error)
+    if metadata is None:
+        _log.warning("the stored settings cannot be read, so a start may yet refuse a removed setting: %s", cause)
+        return
+    settings = CurrentConfig(config)
+    settings.change(*(metadata.configs(ResourceType.BROKER, name) for name in (str(config.node_id), "")))
+    try:
+        check_protection(metadata, settings.values, retention, is_read_only=is_read_only)
+    except StartError as error:
+        raise ConfigError(str(error)) from None
 
 
 def _check_cluster(config: BrokerConfig) -> None:
