@@ -35,6 +35,7 @@ source has received more since, the run is refused until the operator excludes t
 | --- | --- | --- |
 | The source is unreachable at the start | `why_lost` in `losses.py` raises | Reported. `Promotion` gets no source |
 | Step 1 finds the copy incomplete or the source busy | Refused with `Incomplete` | Reported |
+| The source is a backup, and has records past their retention | Refused with `Incomplete` | Reported |
 | The source fails in step 1 | Its error is raised | Reported. The source is not used again |
 | Step 3 cannot copy the offsets | `Incomplete`; the marks stay `promoting` | Reported |
 | The source gets records or topics during steps 2 and 3 | Reported | Reported |
@@ -65,12 +66,12 @@ from ottla.mirror.access import AccessCopier
 from ottla.mirror.comparison import MirrorComparison, compare, compare_promoting, describe
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
-from ottla.mirror.model import Messages, MirrorError, Selection
+from ottla.mirror.model import Messages, MirrorError, Selection, wall_ms
 from ottla.mirror.resume import CopyPosition, Stop, Verdict
 from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.status import PartitionStatus, read_status, selected_mirrors, source_ends
-from ottla.mirror.survey import Mirror, Survey, take_survey
+from ottla.mirror.survey import Mirror, Survey, take_survey, value_of
 from ottla.model import LATEST_TIMESTAMP, SCHEMAS_TOPIC, IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.mirror import MirrorPartitionState
 
@@ -204,6 +205,8 @@ class Promotion:
         self._checked = survey
         await self._compare_ends(source, survey, ends)
         await self._search_for_losses(source, survey)
+        if source.is_backup_of(self._target):  # never for a standby, whose source has applied the same retention
+            self._refuse_for(await _find_expired(self._target, survey.copying))
         if self._rules.watches_source:  # the search reads the whole copy, so a producer has had much time to start
             now = await source_ends(source, survey.copying)
             self._refuse_for(describe({key: _NOT_QUIET for key, end in now.items() if end != ends.get(key)}))
@@ -387,6 +390,23 @@ class Promotion:
             attempt += 1
             error = RequestTimedOut(f"the target does not confirm {some(partitions)}; run the command again")
             await cluster.pause(attempt, deadline, error, is_brief=True)
+
+
+async def _find_expired(target: Side, mirrors: Mapping[str, Mirror]) -> list[str]:
+    """Describe the mirrors whose oldest records retention would delete once they are promoted."""
+    problems = {}
+    for name, settings in all_or_raise(await target.topic_settings(list(mirrors))).items():
+        retention_ms = int(value_of(settings, "retention.ms"))
+        if retention_ms < 0 or "delete" not in value_of(settings, "cleanup.policy"):
+            continue
+        oldest = all_or_raise(await target.admin.list_offsets(dict.fromkeys(mirrors[name].partitions, 0)))
+        age_ms = max((wall_ms() - one.timestamp_ms for one in oldest.values() if one.offset >= 0), default=0)
+        if age_ms > retention_ms:
+            problems[name] = (
+                f"its oldest record is {age_ms} ms old, and its retention.ms is {retention_ms}, so the broker would "
+                f"delete records at once; to keep them, run `ottla configs set topic {name} retention.ms=-1`"
+            )
+    return describe(problems)
 
 
 def _partitions_of(mirrors: Mapping[str, Mirror]) -> dict[TopicPartition, TopicId]:

@@ -90,6 +90,24 @@ def test_a_restored_broker_keeps_the_backlog_of_a_required_group(ottla):
         assert records(broker.address, "jobs") == {1: b"waiting"}
 
 
+def test_a_deleted_topic_is_not_promoted_while_its_retention_would_delete_the_records(ottla):
+    with started("data", *SMALL, NO_RETENTION_YET) as live, sync.Admin(live.address) as admin:
+        admin.create_topic("parcels", configs={"retention.ms": str(HOUR_MS)})
+        with sync.Producer(live.address) as producer:
+            producer.send("parcels", b"old", timestamp_ms=int(time.time() * 1000) - 2 * HOUR_MS)
+        assert ottla("backup", "create", "nightly", "--data", "data").code == 0
+        admin.delete_topic("parcels")
+        topic = ("--topic", "parcels", "-b", live.address)
+        with serving([*OTTLA, "serve", "--read-only", "nightly", "--listen", "127.0.0.1:0"]) as backup:
+            assert ottla("mirror", "run", "--source", backup.address, "--until", "end", *topic).code == 0
+            stopped = ottla("mirror", "promote", "--quiet-seconds", "0", *topic)
+            assert stopped.code == 1
+            remedy = shlex.split(stopped.err.split("`")[1])
+            assert ottla(*remedy[1:], "-b", live.address).code == 0
+            assert ottla("mirror", "promote", "--quiet-seconds", "0", *topic).code == 0
+        assert records(live.address, "parcels") == {0: b"old"}
+
+
 def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):
     settings = (*SMALL, "log.retention.hours=-1", *(f"{name}={value}" for name, value in AS_SUPER_USER.items()))
     parcels, other = TopicPartition("parcels", 0), TopicPartition("other", 0)

@@ -49,3 +49,13 @@ def test_a_tombstone_expires_when_the_rest_of_its_retention_has_passed():
     assert log.read_committed() == {0: None, 1: b"value"}
     pass_hours(log, 2)
     assert log.read_committed() == {1: b"value"}
+
+
+def test_the_size_cap_counts_the_records_that_a_pause_keeps():
+    log = SimulatedPartition(retention_ms=HOUR_MS, properties={"ottla.log.max.total.bytes": "2000000"})
+    pause_for_a_month(log)
+    log.append(bytes(1_500_000), timestamp_ms=log.clock.wall_ms() - 2 * HOUR_MS)
+    log.append(bytes(1_500_000), timestamp_ms=log.clock.wall_ms())
+    log.advance(60)
+    log.advance(60)
+    assert (len(log.read_committed()), log.problems()) == (2, {"size-cap"})

@@ -223,7 +223,8 @@ class ClusterCap:
             describe_log(name, measured.configs[name], measured.usage.logs[key], measured.oldest[key], review)
             for name, key in measured.keys.items()
         ]
-        return decide(logs, measured.cap, self._clock.wall_ms(), to_roll=measured.to_roll)
+        pauses = self._resources.context.pauses
+        return decide(logs, measured.cap, self._clock.wall_ms(), pauses=pauses, to_roll=measured.to_roll)
 
     # -- 3. admit
 

@@ -57,6 +57,7 @@ from ottla.config.size_cap import CapSettings, keeps_for_ever, may_be_protected,
 from ottla.engine import ALL_FINISHED, DeletionReview
 from ottla.model import TopicPartition
 from ottla.storage.cleanup.retention import SegmentInfo, age_ms, find_expired
+from ottla.system.pauses import Pause
 
 MIN_SEGMENTS: Final = 10
 """An active segment is rolled at this fraction of the cap, so that one deletion does not take most of the data."""
@@ -76,6 +77,8 @@ class LogFacts(NamedTuple):
     """The required groups, if there are any, have finished the records below it."""
     slowest_groups: Sequence[str] = ()
     """The required groups that stand at `finished_offset`."""
+    before_losses: Collection[int] = ()
+    """See `find_expired`."""
 
 
 class Holder(NamedTuple):
@@ -128,6 +131,7 @@ def decide(
     cap: CapSettings,
     now_ms: int,
     *,
+    pauses: Sequence[Pause] = (),
     other_bytes: int = 0,
     to_roll: Collection[TopicPartition] = (),
 ) -> Choice:
@@ -137,7 +141,7 @@ def decide(
         other_bytes: What counts toward the cap besides `logs`. It is exempt.
         to_roll: The logs whose active segments are about to become inactive.
     """
-    divided = [_divide(log, cap, now_ms) for log in logs]
+    divided = [_divide(log, cap, now_ms, pauses) for log in logs]
     segments = [segment for log in divided for segment in log.segments]
     exempt_bytes = other_bytes + sum(log.exempt_bytes for log in divided)
     spared_bytes = sum(segment.size_bytes for segment in segments if segment.kept_bytes)
@@ -238,10 +242,18 @@ def _first_protected_offset(partition: TopicPartition, config: LogConfig, finish
     return 0 if keeps_for_ever(partition, config) else finished_offset
 
 
-def _divide(log: LogFacts, cap: CapSettings, now_ms: int) -> _Log:
+def _divide(log: LogFacts, cap: CapSettings, now_ms: int, pauses: Sequence[Pause]) -> _Log:
     """Sort a log's segments into the four kinds."""
-    start, end = log.offsets.start, log.offsets.stop
-    find = partial(find_expired, log.segments, log.config, log_start_offset=start, high_watermark=end, now_ms=now_ms)
+    find = partial(
+        find_expired,
+        log.segments,
+        log.config,
+        log_start_offset=log.offsets.start,
+        high_watermark=log.offsets.stop,
+        now_ms=now_ms,
+        pauses=pauses,
+        before_losses=log.before_losses,
+    )
     expired_count = find(finished_offset=log.finished_offset).segments
     if cap.deletes:
         first_kept = _first_protected_offset(log.partition, log.config, log.finished_offset)

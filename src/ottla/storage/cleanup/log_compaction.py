@@ -9,6 +9,7 @@ from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import encode_snapshot
 from ottla.storage.log.segment import Segment
 from ottla.storage.worker import Worker
+from ottla.system.pauses import extend_retention
 
 
 class CleanedGroup(NamedTuple):
@@ -20,7 +21,7 @@ class CleanedGroup(NamedTuple):
 
 def tombstone_delay_ms(log: PartitionLog, now_ms: int) -> int:
     """Return how much later than their stored horizon tombstones expire, because they have rested in a backup."""
-    return log.extend_retention(log.config.delete_retention_ms, now_ms) - log.config.delete_retention_ms
+    return extend_retention(log.config.delete_retention_ms, now_ms, log.pauses) - log.config.delete_retention_ms
 
 
 class LogCompaction:

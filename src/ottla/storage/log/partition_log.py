@@ -52,7 +52,7 @@ from ottla.storage.log.roll_limits import RollLimits
 from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.log.segment_list import SegmentList
 from ottla.storage.log.write_guard import WriteGuard
-from ottla.system.pauses import extend_retention
+from ottla.system.pauses import Pause
 
 _log = logging.getLogger(__name__)
 
@@ -712,9 +712,10 @@ class PartitionLog:
 
     # ---- deletion and truncation
 
-    def extend_retention(self, retention_ms: int, now_ms: int) -> int:
-        """Add the time for which this log has rested in a backup."""
-        return extend_retention(retention_ms, now_ms, self._context.pauses)
+    @property
+    def pauses(self) -> Sequence[Pause]:
+        """The times for which this log has rested in a backup."""
+        return self._context.pauses
 
     def delete_records(self, before_offset: int) -> int:
         """Advance the log start offset and return it. Raises `OffsetOutOfRange` above the high watermark."""
