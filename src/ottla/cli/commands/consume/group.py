@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
-from ottla.cli.commands.consume.outages import Outages, following_settings
+from ottla.cli.commands.consume.outages import Outages, explain_gap, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer, reader_exited
 from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.commands.consume.standalone import ReadRange
@@ -21,6 +21,7 @@ from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.requests.positions import Anchor
 from ottla.clock import real_monotonic
 from ottla.errors import (
+    CorruptMessage,
     FencedMemberEpoch,
     IllegalGeneration,
     KafkaError,
@@ -112,6 +113,8 @@ class GroupReader(RebalanceListener):
             except asyncio.CancelledError:
                 self._printer.report_stop(self._positions)
                 raise
+            except CorruptMessage as error:
+                raise explain_gap(self._consumer, error) from None
             except BrokenPipeError:
                 if self._printer.count and self._group.enable_auto_commit:
                     raise reader_exited(self._describe_commits()) from None

@@ -13,8 +13,9 @@ from ottla.cli.common.output import describe_error, say, warn
 from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.consumer.records import ConsumerBatch
-from ottla.client.errors import BlockedByTransaction
+from ottla.client.errors import BlockedByTransaction, about_partition
 from ottla.client.network.cluster_settings import ClusterSettings
+from ottla.client.requests.gaps import error_at_gap
 from ottla.errors import CorruptMessage, KafkaError
 
 REPORT_SECONDS: Final = 10.0
@@ -29,6 +30,14 @@ def following_settings() -> ClusterSettings:
     """Return the command's cluster settings, with a shorter default for `metadata.max.age.ms`."""
     is_set = client_properties().get("metadata.max.age.ms") is not None
     return cluster_settings() if is_set else replace(cluster_settings(), metadata_max_age_ms=METADATA_MAX_AGE_MS)
+
+
+def explain_gap(consumer: Consumer, error: CorruptMessage) -> CorruptMessage:
+    """Add the offset and the remedy to a broker's refusal. A batch that has failed our own check is named already."""
+    for partition in consumer.assignment:
+        if str(error) == str(about_partition(partition, CorruptMessage())):
+            return error_at_gap(partition, consumer.known_position(partition))
+    return error
 
 
 class Outages:

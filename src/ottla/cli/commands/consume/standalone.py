@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from ottla.cli.commands.consume.outages import Outages, following_settings
+from ottla.cli.commands.consume.outages import Outages, explain_gap, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
 from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.common.formats import Writer
@@ -26,7 +26,7 @@ from ottla.client.requests.positions import (
     missed_starts,
     resolve,
 )
-from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.errors import CorruptMessage, KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
 POLL_MS: Final = 100
@@ -108,6 +108,8 @@ class StandaloneReader:
         except asyncio.CancelledError:
             self._printer.report_stop(self._positions)
             raise
+        except CorruptMessage as error:
+            raise explain_gap(self._consumer, error) from None
         finally:
             self._progress.close()
             await self._consumer.close()
