@@ -85,7 +85,7 @@ def test_each_check_fails_at_a_gap_in_the_directory_without_the_metadata(data, b
         assert f"t-1/{base_offset:020}.log: records from offset {base_offset} are missing" in checked.output
     assert ottla("storage", "verify", "a").exit_code == 0
 
-    assert ottla("backup", "restore", "nightly", "--data", "c,d").exit_code == 0
+    assert ottla("backup", "restore", "nightly", "--data", "c,d").exit_code == 1
     with started("c,d") as broker:
         assert offsets_of(broker.address, FIRST) == [0, 1, 2, 3, 4]
         with pytest.raises(CorruptMessage):

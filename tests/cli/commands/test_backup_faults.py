@@ -63,8 +63,7 @@ def check_damage_is_named_and_the_rest_is_sent(ottla, name):
     verified = ottla("backup", "verify", "backup", "--json")
     assert (verified.code, named(verified)) == (1, named(created))
     restored = ottla("backup", "restore", "far", "--data", "restored")
-    assert restored.code == 0
-    assert f"warning: far/{name}: " in restored.err
+    assert (restored.code, f"far/{name}: " in restored.err) == (1, True)
     other = f"other-0/{0:020}.log"
     assert Path("restored", other).read_bytes() == Path("data", other).read_bytes()
 

@@ -63,6 +63,7 @@ class Host(Machine):
         self.cluster_ids = {"aaaaaaaa": "old", "bbbbbbbb": "old"}
         self.backed_up = {}  # by snapshot, the data directory of a real broker
         self.advertised, self.unknown_names, self.job_states = None, [], []
+        self.restore_outcome = 0, "restored"
         for name in (SERVICE_UNIT, PROMETHEUS, "/opt/ottla/share/ottla/alerts.yml", "/var/lib/other"):
             self.put(name, "example")
 
@@ -127,7 +128,8 @@ class Host(Machine):
                 Path(target).mkdir(exist_ok=True)
             case (_, "backup", "restore", backup, *_):
                 self.put(META, f"cluster.id=old\n#{backup}")
-                self.put("/var/lib/ottla/ottla-backup-state", "restored")
+                code, state = self.restore_outcome
+                self.put("/var/lib/ottla/ottla-backup-state", state)
         return CompletedProcess(words, code, out, b"")
 
 
@@ -417,6 +419,14 @@ def test_a_restore_names_a_certificate_that_would_fail_the_start(host):
     done = host("restore restic.env")
     assert (done.code, "matches the private key. Before the start, run: ottla host cert" in done.err) == (0, True)
     assert host(RENEW).code == 0
+
+
+@pytest.mark.parametrize("state", ["restored", "incomplete restore"])
+def test_the_restore_of_a_backup_with_a_gap_is_finished_and_fails(host, state):
+    host.restore_outcome = 1, state
+    done = host("restore restic.env")
+    assert (done.code, "the backup lacks records" in done.err) == (1, state == "restored")
+    assert ("systemctl enable --now ottla" in done.err) == (state == "restored")
 
 
 def test_a_mail_password_stays_text(host, smtp):

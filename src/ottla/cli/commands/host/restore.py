@@ -30,6 +30,8 @@ from ottla.storage.backup.state import CopyState, read_state
 from ottla.storage.tools.ownership import give_to_owner
 
 FETCHED: Final = "/var/lib/ottla-fetched"
+_FAILED_MARKER: Final = "restore-failed"
+"""A file in the fetched copy, so that a repeated command also knows that the restored data lacks records."""
 
 
 def restore_host(machine: Machine, repository: Repository, snapshot_id: str | None, *, keeps_settings: bool) -> None:
@@ -39,9 +41,7 @@ def restore_host(machine: Machine, repository: Repository, snapshot_id: str | No
     wait_for_backup(machine)
     snapshot = choose_snapshot(repository, snapshot_id)
     fetched = machine.path(FETCHED) / snapshot.id
-    has_restored_data = fetched.exists() and all(
-        _state_of(one) == CopyState.RESTORED for one in machine.data_directories()
-    )
+    has_restored_data = fetched.exists() and _is_restored(machine)
     if not has_restored_data:
         _check_no_data(machine)
     turn_backup_off(machine)
@@ -59,8 +59,18 @@ def restore_host(machine: Machine, repository: Repository, snapshot_id: str | No
     else:
         warn("the backup has no alerts; set them up with `ottla host alerts`")
     review_certificate(machine)
+    lacks_records = (fetched / _FAILED_MARKER).exists()
     shutil.rmtree(fetched)
     say("next, run `systemctl enable --now ottla`, repeat the erasures since the backup, and run `ottla host backup`")
+    if lacks_records:
+        raise Refused(
+            "the host is restored, but the backup lacks records. Before you start the broker, mend them from an "
+            "earlier backup; see docs/operations/repair.md"
+        )
+
+
+def _is_restored(machine: Machine) -> bool:
+    return all(_state_of(one) == CopyState.RESTORED for one in machine.data_directories())
 
 
 def _state_of(directory: str) -> str | None:
@@ -120,4 +130,11 @@ def _restore_data(machine: Machine, repository: Repository, snapshot: Snapshot, 
     say(f"fetching the backup into {fetched}")
     repository.run("restore", "--no-lock", snapshot.id, "--target", str(fetched))
     program, settings, state = (str(machine.path(name)) for name in (PROGRAM, SETTINGS, STATE_DIRECTORY))
-    machine.run(program, "backup", "restore", str(backup), settings, "--state-dir", state)
+    (fetched / _FAILED_MARKER).touch()
+    try:
+        machine.run(program, "backup", "restore", str(backup), settings, "--state-dir", state)
+    except Refused:
+        if not _is_restored(machine):  # otherwise it has restored all that the backup has
+            raise
+    else:
+        (fetched / _FAILED_MARKER).unlink()
