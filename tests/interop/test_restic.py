@@ -92,7 +92,7 @@ def test_the_nightly_job_and_the_drill_work(host, request):
         assert ottla("consume", "parcels", "--until", "end", "-b", broker.address) == "one\ntwo\n"
 
 
-def test_one_partition_is_fetched_from_the_nightly_backup(host, request):
+def test_the_nightly_backup_is_fetched_for_a_repair(host, request):
     (fetch,) = host.blocks("repair.md", request)
     host.shell("restic init")
     with serving([OTTLA, "serve", "--data", host.data, "--listen", "127.0.0.1:0"]) as broker:
@@ -100,7 +100,7 @@ def test_one_partition_is_fetched_from_the_nightly_backup(host, request):
             ottla("produce", topic, host.root / "lines", "-b", broker.address)
         assert host.run_job()
 
-    host.shell(fetch.replace("/mnt/spare", "spare"))
+    host.shell(fetch.replace("/mnt/spare", "spare --include orders-0"))
     (fetched,) = (host.root / f"spare{host.data}-backup").iterdir()
     assert (fetched / f"{0:020}.log").read_bytes() == (host.data / f"orders-0/{0:020}.log").read_bytes()
 

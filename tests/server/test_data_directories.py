@@ -221,9 +221,11 @@ def test_each_of_several_directories_is_verified_alone(tmp_path):
         admin.create_topic("t", partitions=2)
         admin.create_topic("deleted", partitions=2)
         admin.delete_topic("deleted")
+        with Producer(broker.address) as producer:
+            producer.send("t", b"value", partition=1)
     assert problems(one) == problems(two) == []
     shutil.rmtree(two / "t-1")
-    assert problems(two) == ["t-1: the partition directory is missing"]
+    assert problems(two) == ["t-1: the partition directory is missing; it had records up to offset 1"]
 
 
 def test_verify_writes_nothing(data):
@@ -243,7 +245,7 @@ def test_a_hard_linked_backup_stays_intact_and_unlocked(data, tmp_path, is_torn)
     before = contents(backup)
     with serve(data) as broker, Producer(broker.address) as producer:
         producer.send("t", b"new")
-        assert bool(problems(backup)) is is_torn
+        assert problems(backup) == []
         assert LocalFileSystem().lock(str(data / ".lock")) is None
     assert contents(backup) == before
     with serve(data) as broker:

@@ -61,6 +61,12 @@ class CommandFiles:
             if disk is self.backup_disk or self._data_class is Disk:
                 disk.sync_directory(path)
 
+    def boot_id(self):
+        return ""
+
+    def descriptor_limit(self):
+        return 1024
+
     def open_read_only(self, path):
         return self.open(path)
 

@@ -3,11 +3,14 @@
 import asyncio
 from types import SimpleNamespace
 
+from ottla.engines.storage_tools import take_survey
 from ottla.errors import CorruptMessage, KafkaStorageError
+from ottla.storage.from_backup.repair import Backup, RepairFromBackup
 from ottla.storage.fs.file_names import INVENTORY
 from ottla.storage.log.inventory import read_inventory, segment_path
 from tests.simulation.loop import MINUTE
 from tests.simulation.model import require
+from tests.simulation.verdicts import DiskCopy
 
 
 def check_inventories(disk):
@@ -34,6 +37,7 @@ async def lost_segment(world, auditor):
     segments = sorted(path for path in machine.disk.contents() if f"/{partition}/" in path and path.endswith(".log"))
     path = world.random.choice(segments)
     original, first_offset = machine.disk.read(path), int(path[-24:-4])
+    backup = DiskCopy(world.loop, machine.disk)
     world.trace("fault: lose", path)
     _store(machine.disk, path, world.random.choice((None, b"", original[:30])))
     machine.has_lost_files = True
@@ -47,13 +51,22 @@ async def lost_segment(world, auditor):
             machine.cut_power()
         else:
             machine.kill()
-    _store(machine.disk, path, original)
+    if world.chance(0.5):
+        _store(machine.disk, path, original)
+    else:
+        _repair_from(backup, machine.disk, world.settings["log.dirs"].split(","))
     machine.has_lost_files = False
     require(await machine.start() is None, "a restored segment prevents startup")
     await auditor.check_writes([partition])
     await auditor.must(auditor.read_all, partition)
     auditor.check_journals_applied()
     await auditor.must(auditor.delete, topic)
+
+
+def _repair_from(backup, disk, paths):
+    repair = RepairFromBackup(disk, paths, Backup(backup, paths), take_survey, is_dry_run=False)
+    outcome = repair.run(lambda _: lambda _: None)
+    require(not outcome.remaining, "a repair leaves out what the backup has", outcome)
 
 
 def _store(disk, path, data):

@@ -10,6 +10,7 @@ from ottla.testing.faults.filesystem import PowerCut
 from tests.simulation.disk import Disk
 from tests.simulation.loop import PROCESS
 from tests.simulation.lost_files import check_inventories
+from tests.simulation.verdicts import compare_verdicts, saved_files, verify
 
 
 class Process:
@@ -71,12 +72,14 @@ class Machine:
         self._world.trace("machine: start")
         self._world.device.has_failed_sync = False
         self.starts += 1
+        verdict, saved = verify(self._world, self.disk), saved_files(self.disk)
         self.process = Process(self._world.loop)
         try:
             await self.process.run(self._serve())
         except (StartError, PowerCut) as error:
             self.kill()
             return error
+        compare_verdicts(verdict, self.logs, self.disk, saved, has_lost_files=self.has_lost_files)
         return None
 
     async def _serve(self):

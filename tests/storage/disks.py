@@ -12,8 +12,8 @@ from ottla.records.batch import split_batches
 from ottla.records.control import ControlType, marker_of
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.inventory import remove_inventory
+from ottla.storage.tools.partition_files import read_partition
 from ottla.storage.tools.repair import repair_partition
-from ottla.storage.tools.verify import verify_partition
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
@@ -56,6 +56,12 @@ class FaultyDisk(FaultyFileSystem):
 
     def read_positions(self):
         return [position for call, _, position in self.history if call == "pread"]
+
+
+def wrong_files(disk, directory):
+    """Return what is wrong in a partition's files, including what a start would mend."""
+    found = read_partition(disk, directory)
+    return found.damage + found.derived
 
 
 def fail_in_turn(make, error=errno.EIO, duration=1):
@@ -180,7 +186,7 @@ class SimulatedPartition:
         """Kill, repair and restart. Returns the descriptions of the removed bytes."""
         self.kill()
         findings = repair_partition(self.disk, self.directory, **options)
-        assert not list(verify_partition(self.disk, self.directory))
+        assert not wrong_files(self.disk, self.directory)
         self.start()
         assert not self.problems()
         return "\n".join(finding.problem for finding in findings if finding.path.endswith((".log", ".jafka")))

@@ -367,10 +367,31 @@ def test_a_slow_flush_does_not_list_a_deleted_segment_again():
     assert [one.base_offset for one in read_inventory(log.disk, log.directory).segments] == [4, 8]
 
 
-def test_a_corrupt_inventory_accuses_nobody():
+def test_a_corrupt_inventory_accuses_nobody(caplog):
     log = filled()
     log.stop()
     path = f"{log.directory}/{INVENTORY}"
     log.disk.write(path, log.disk.read(path).replace(b"end 13", b"end 93"))
     log.start()
     assert log.append(b"new") == TOTAL
+    assert f"{INVENTORY} is corrupt" in caplog.text
+
+
+@pytest.mark.parametrize("offset", [12, 15], ids=["after the roll", "before the roll"])
+def test_recovery_leaves_no_torn_producer_snapshot(offset):
+    log = filled()
+    log.kill()
+    path = f"{log.directory}/{offset:020}.snapshot"
+    log.disk.write(path, b"")
+    log.disk.remove(f"{log.directory}/resume-points")
+    log.start()
+    assert log.disk.read(path) if offset == 12 else not log.disk.exists(path)
+
+
+def test_recovery_syncs_the_producer_snapshot_of_a_roll():
+    log = SimulatedPartition(fsync=False, internal_segment_bytes=320)
+    for offset in range(5):
+        log.append(b"value%02d" % offset)
+    log.kill()
+    log.start()
+    assert f"{log.directory}/{4:020}.snapshot" in log.paths("sync_file")

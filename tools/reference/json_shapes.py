@@ -44,7 +44,7 @@ ACL: Final[dict[str, Shape]] = dict.fromkeys(
 )
 LATENCIES: Final[Shape] = dict.fromkeys(("avg", "p50", "p90", "p95", "p99", "p99.9", "max"), "number")
 RATES: Final[dict[str, Shape]] = {"seconds": "number", "records_per_second": "number", "mb_per_second": "number"}
-FINDINGS: Final[Shape] = [{"path": "text", "problem": "text", "loses_bytes": "number", "saved_as": "text?"}]
+FINDING: Final[dict[str, Shape]] = {"path": "text", "problem": "text", "loses_bytes": "number", "saved_as": "text?"}
 MIGRATED: Final[Shape] = {
     "cluster_id": "text",
     "partitions": "number",
@@ -395,8 +395,8 @@ SHAPES: Final[dict[str, Shape]] = {
             }
         ],
     },
-    "storage verify": FINDINGS,
-    "storage repair": FINDINGS,
+    "storage verify": [FINDING],
+    "storage repair": [{**FINDING, "is_mended": "yes/no"}],
     "profiles set": OUTCOMES,
     "profiles list": [{"name": "text", "file": "text"}],
     "profiles show": {"*": "text?"},
@@ -417,6 +417,7 @@ OFTEN_ABSENT: Final = {
     "decode": ("error",),
     "backup restore": ("data", "settings"),
     "storage info": ("problem",),
+    "storage repair": ("is_mended",),
 }
 """Fields that appear only when requested or applicable."""
 

@@ -1,19 +1,27 @@
 """Which logs a broker's directories should contain, according to the cluster metadata."""
 
 from collections.abc import Iterable
+from functools import cache
 
 from ottla.broker.metadata.refusal import MetadataRefused
+from ottla.broker.metadata.restore_mark import read_restore_mark
 from ottla.broker.metadata.state import MetadataState
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.log_config import LogConfig
+from ottla.config.resource_type import ResourceType
+from ottla.config.retention_settings import required_settings
+from ottla.config.values import INT64_MAX
 from ottla.engines.local import assigned_partitions
 from ottla.errors import KafkaError
 from ottla.model import METADATA_PARTITION
 from ottla.protocol.primitives import DecodeError
 from ottla.records.batch import RecordBatch
+from ottla.storage.backup.state import CopyState, read_retention, read_state
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.segments import MetadataSegments
 from ottla.storage.kraft.snapshots import check_batches, parse_snapshot_name
 from ottla.storage.logdir.directory import DirectoryError, LocalLogDirectory
-from ottla.storage.tools.completeness import ExpectedLogs
+from ottla.storage.tools.survey import ExpectedLogs
 
 
 def read_metadata(filesystem: FileSystem, path: str) -> MetadataState | None:
@@ -40,11 +48,22 @@ def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None
     registration = state.broker(meta.node_id)
     if registration is None:
         return None
+    stored_settings = required_settings(read_retention(filesystem, path))  # of the properties file, such as the policy
+    static = dict(line.partition("=")[::2] for line in stored_settings)
+    cluster_wide, own = (state.configs(ResourceType.BROKER, name) for name in ("", str(meta.node_id)))
+    defaults = BrokerConfig.from_properties({})
+    awaits_first_start = read_state(filesystem, path) == CopyState.RESTORED
+
+    def config_of(topic: str) -> LogConfig:
+        image = state.topic(topic)
+        return LogConfig.resolve(defaults, {**static, **cluster_wide, **own}, {} if image is None else image.configs)
+
     return ExpectedLogs(
-        partitions=set(assigned_partitions(state, meta.node_id)),
-        is_only_directory=list(registration.log_dirs) == [meta.directory_id],
+        partitions=assigned_partitions(state, meta.node_id),
         topic_ids={topic.topic_id for topic in state.topics()},
         directory_ids=registration.log_dirs,
+        config_of=cache(config_of),
+        restored_ms=INT64_MAX if awaits_first_start else read_restore_mark(state).time_ms,
     )
 
 

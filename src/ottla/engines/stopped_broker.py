@@ -1,17 +1,15 @@
 """Opens a stopped broker's directories as the source of a cluster import."""
 
 import asyncio
-import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing
 
 from ottla.broker.runtime.loop import LoopOffload, LoopTimers
 from ottla.clock import SystemClock
 from ottla.cluster.tools.import_source import ImportSource
 from ottla.config.broker_config import BrokerConfig
 from ottla.engines.local import LocalEngine
-from ottla.storage.backup.files import BackupError
-from ottla.storage.backup.manifest import read_manifest
+from ottla.storage.backup.manifest import find_manifest
 from ottla.storage.backup.state import read_backup_time, read_retention, read_state
 
 
@@ -35,10 +33,8 @@ class _SourceEngine(LocalEngine):
             return read_backup_time(self._filesystem, home)
         if read_state(self._filesystem, home) is None:
             return None
-        for backup in (home, os.path.dirname(os.path.abspath(home))):  # the parent, if it has several log directories
-            with suppress(BackupError):
-                return read_manifest(self._filesystem, backup).time_ms
-        return 0  # the age is unknown, so all records get their whole retention again
+        manifest = find_manifest(self._filesystem, home)
+        return 0 if manifest is None else manifest.time_ms  # if the age is unknown, all get their whole retention again
 
 
 @asynccontextmanager

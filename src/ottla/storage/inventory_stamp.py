@@ -4,7 +4,7 @@ Kafka and every release of Ottla raise the metadata log's epoch at startup, befo
 that keeps inventories then copies the new epoch into the *stamp* of each log directory. If the two epochs differ later,
 another broker has run, or the metadata is a copy from another time. The logs are then taken as they are.
 
-The stamp also has the relative path of the directory with the metadata, because `ottla storage` is given only one.
+The stamp also has the relative path of the directory with the metadata, because `ottla storage` may not be given it.
 """
 
 import logging
@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from ottla.model import METADATA_PARTITION
 from ottla.storage.fs.file_names import INVENTORY
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.file import read_quorum_epoch
@@ -53,7 +54,8 @@ def has_current_inventories(filesystem: FileSystem, path: str, all_paths: Sequen
 
 def remove_outdated_inventories(filesystem: FileSystem, directories: Sequence[LocalLogDirectory]) -> None:
     """Call this at startup, before the epoch is raised. Raises `OSError`, `DirectoryError`."""
-    paths = [directory.path for directory in directories]
+    has_metadata = any(filesystem.exists(one.partition_path(METADATA_PARTITION)) for one in directories)
+    paths = [directory.path for directory in directories] if has_metadata else []  # a tool may be given only some
     for directory in directories:
         if has_current_inventories(filesystem, directory.path, paths):
             continue

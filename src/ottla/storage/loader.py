@@ -240,9 +240,7 @@ class LogLoader:
 
     def _load_point(self, partition: TopicPartition, location: PartitionLocation) -> tuple[str, LoadPoint]:
         directory = location.directory.partition_path(partition)
-        last_run = LastRun(location.shutdown, is_volume_synced=directory in self._synced)
-        point = LoadPoint(last_run, location.recovery_point, location.log_start_offset, location.acknowledged_offset)
-        return directory, point
+        return directory, location.load_point(is_volume_synced=directory in self._synced)
 
     def open_metadata_log(self, directory: LocalLogDirectory, config: LogConfig, log_start_offset: int) -> PartitionLog:
         """Open or create `__cluster_metadata-0`, which `MetadataLog.check` has passed. Raises `KafkaStorageError`.

@@ -62,6 +62,11 @@ def test_corrupt_metadata_is_cut_only_with_cut_metadata(tmp_path: Path) -> None:
     assert len(log.read_bytes()) < len(damaged)
 
 
+def test_the_directory_of_a_cleanly_stopped_kafka_has_no_finding(tmp_path: Path) -> None:
+    result = CliRunner().invoke(cli, ["storage", "verify", str(unpack("plain", tmp_path))])
+    assert (result.exit_code, result.stdout, "preallocated index" in result.stderr) == (0, "", True)
+
+
 def test_info_lists_partitions(tmp_path: Path) -> None:
     directory = unpack("plain", tmp_path)
     result = CliRunner().invoke(cli, ["storage", "info", "--json", str(directory)])

@@ -14,7 +14,7 @@ from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, format_partit
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DELETE_SUFFIX, STRAY_SUFFIX, LocalLogDirectory
 from ottla.storage.losses import review_losses
 from ottla.storage.partitions.registry import PartitionRegistry
-from ottla.storage.tools.completeness import find_missing
+from ottla.storage.tools.survey import Survey
 from tests.storage.harness import make_host
 from tests.support.batches import writable_batch
 
@@ -115,8 +115,7 @@ def crash(places):
 @pytest.mark.parametrize(("recovery_point", "is_lost"), [(3, False), (4, True)])
 def test_a_removed_log_explains_only_the_offsets_that_it_has(tmp_path, name, suffix, recovery_point, is_lost):
     leave_deleted_log(tmp_path, end=3, recovery_point=recovery_point, name=name, suffix=suffix)
-    found = list(find_missing(LocalFileSystem(), str(tmp_path / "two"), None))
-    assert any("partition directory is missing" in one.finding.problem for one in found) is is_lost
+    assert bool(Survey(LocalFileSystem(), [str(tmp_path / "two")], None).lost_logs) is is_lost
     assert reports_loss(open_places(tmp_path), name) is is_lost
 
 

@@ -8,6 +8,11 @@ from click.testing import CliRunner
 from confluent_kafka import Producer
 
 from ottla.cli.registry import cli
+from ottla.client import sync
+from ottla.records.batch import split_batches
+from ottla.storage.backup.manifest import read_manifest, write_manifest
+from ottla.storage.fs.files import LocalFileSystem
+from tests.support.batches import batch
 from tests.support.process import command, refused, started
 
 SEGMENT = f"t-0/{0:020}"
@@ -47,6 +52,80 @@ def flip(path, position):
 def test_a_kill_alone_leaves_nothing_to_report(data, tool):
     status, output = run(tool, data)
     assert (status, " 0 findings" in f" {output}") == (0, True), output
+
+
+def append(path, content):
+    with path.open("ab") as file:
+        file.write(content)
+
+
+def next_batch(path):
+    return batch(b"x" * 600, base_offset=list(split_batches(path.read_bytes()))[-1].next_offset)
+
+
+@pytest.mark.parametrize("log", ["t-0", "__cluster_metadata-0"])
+@pytest.mark.parametrize(
+    "tail", [lambda _: bytes(300), lambda one: one[:100], lambda one: one[:100].ljust(len(one), b"\0")]
+)
+def test_a_write_that_was_under_way_is_only_a_remark(data, log, tail):
+    segment = data / log / f"{0:020}.log"
+    append(segment, tail(next_batch(segment)))
+    status, output = run("verify", data)
+    assert (status, "remark:" in output, "lost" in output) == (0, True, False), output
+
+
+def test_a_hole_before_an_intact_batch_is_a_finding(data):
+    segment = data / f"{SEGMENT}.log"
+    append(segment, bytes(300) + next_batch(segment))
+    assert run("verify", data)[0] == 1
+
+
+def test_half_a_batch_below_the_durable_offset_is_a_finding(data):
+    segment = data / f"{SEGMENT}.log"
+    append(segment, next_batch(segment)[:100])
+    (data / "recovery-point-offset-checkpoint").write_text("0\n1\nt 0 5\n")
+    assert run("verify", data)[0] == 1
+
+
+def test_a_wrong_bit_in_the_last_batch_is_a_finding(data):
+    flip(data / f"{SEGMENT}.log", -1)
+    assert run("verify", data)[0] == 1
+
+
+@pytest.mark.parametrize("is_online", [False, True])
+def test_nothing_excuses_a_torn_tail_in_an_online_backup(data, tmp_path, is_online):
+    append(data / f"{SEGMENT}.log", bytes(300))
+    backup = str(tmp_path / "backup")
+    assert CliRunner().invoke(cli, ["backup", "create", backup, "--data", str(data)]).exit_code == 0
+    write_manifest(LocalFileSystem(), backup, read_manifest(LocalFileSystem(), backup)._replace(is_online=is_online))
+    assert run("verify", backup)[0] == CliRunner().invoke(cli, ["backup", "verify", backup]).exit_code == is_online
+
+
+def test_an_unfinished_swap_is_no_finding(data):
+    shutil.copy(data / f"{SEGMENT}.log", data / f"{SEGMENT}.log.swap")
+    (data / f"{SEGMENT}.log").rename(data / f"{SEGMENT}.log.deleted")
+    assert run("verify", data)[0] == 0
+
+
+def test_a_partition_that_had_no_records_is_created_by_the_start(data):
+    shutil.rmtree(min(data.glob("__transaction_state-*"), key=lambda path: len(list(path.iterdir()))))
+    status, output = run("verify", data)
+    assert (status, "the next start creates it" in output) == (0, True), output
+    assert run("repair", data)[0] == 0
+
+
+@pytest.mark.slow
+def test_a_partition_is_looked_for_in_all_directories(tmp_path):
+    first, second = tmp_path / "a", tmp_path / "b"
+    with started(f"{first},{second}") as broker, sync.Producer(broker.address) as producer:
+        producer.send("t", b"value")
+        assert broker.stop() == 0
+    (partition,) = tmp_path.glob("*/t-0")
+    moved = partition.rename((second if partition.parent == first else first) / "t-0")
+    assert [run(tool, f"{first},{second}")[0] for tool in ("verify", "repair")] == [0, 0]
+    assert "list them all, as DIR,DIR" in run("verify", partition.parent)[1]
+    shutil.rmtree(moved)
+    assert run("verify", f"{first},{second}")[0] == 1
 
 
 def test_a_partition_is_not_formatted_as_a_log_directory(data):

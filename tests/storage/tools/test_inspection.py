@@ -12,7 +12,7 @@ from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.tools.dump import NothingToShow, dump_file, plain_record
 from ottla.storage.tools.inspection import describe_directory, partition_directories
 from ottla.storage.tools.repair import repair_partition
-from ottla.storage.tools.verify import verify_partition
+from tests.storage.disks import wrong_files
 from tests.storage.harness import GOLDEN, TOPIC_ID, TP, make_batch, start_manager
 
 FILES = LocalFileSystem()
@@ -40,7 +40,7 @@ def removed_by_repair(directory: Path) -> int:
 
 
 def problems(directory: Path) -> list[str]:
-    return [finding.path.rpartition("/")[2] for finding in verify_partition(FILES, str(directory))]
+    return [finding.path.rpartition("/")[2] for finding in wrong_files(FILES, str(directory))]
 
 
 def test_whole_log_has_no_findings(tmp_path: Path) -> None:
@@ -68,7 +68,7 @@ def test_verify_reports_what_repair_removes(tmp_path: Path) -> None:
         data = bytearray(path.read_bytes())
         data[-1] ^= 1
         path.write_bytes(data)
-    findings = list(verify_partition(FILES, str(directory)))
+    findings = wrong_files(FILES, str(directory))
     assert "checksum" in findings[-1].problem
     assert removed_by_repair(directory) == sum(one.loses_bytes for one in findings)
 
@@ -110,7 +110,7 @@ def test_directory_is_described(tmp_path: Path) -> None:
     assert len(facts["partitions"]) == len(partition_directories(FILES, directory))
     for path in partition_directories(FILES, directory):
         repair_partition(FILES, path)
-        assert list(verify_partition(FILES, path)) == [], path
+        assert wrong_files(FILES, path) == [], path
 
 
 def test_every_kind_of_file_can_be_dumped(tmp_path: Path) -> None:
@@ -172,13 +172,13 @@ def test_corruption_in_a_jafka_log_is_found_and_a_torn_tail_is_repaired(tmp_path
     directory = write_jafka_log(tmp_path)
     torn = directory / f"{600:020d}.jafka"
     torn.write_bytes(b"torn message")
-    assert [finding.loses_bytes for finding in verify_partition(FILES, str(directory))] == [12]
+    assert [finding.loses_bytes for finding in wrong_files(FILES, str(directory))] == [12]
     assert removed_by_repair(directory) == 12
     assert problems(directory) == []
     older = directory / f"{200:020d}.jafka"
     data = bytearray(older.read_bytes())
     data[50] ^= 1
     older.write_bytes(data)
-    assert [finding.loses_bytes for finding in verify_partition(FILES, str(directory))] == [100]
+    assert [finding.loses_bytes for finding in wrong_files(FILES, str(directory))] == [100]
     older.write_bytes(data[:100])
     assert problems(directory) == [older.name, f"{400:020d}.jafka"]

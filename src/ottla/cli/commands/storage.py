@@ -2,38 +2,32 @@
 
 import os
 import sys
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import NoReturn
 
 import click
 
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import UNKNOWN, count_text, print_json, print_line, print_table, say, say_error
+from ottla.cli.common.progress import transfer_progress
 from ottla.errors import KafkaStorageError
-from ottla.model import METADATA_TOPIC, TopicPartition
-from ottla.storage.backup.state import check_usable
+from ottla.storage.backup.files import BackupError
+from ottla.storage.backup.manifest import find_manifest
+from ottla.storage.backup.state import CopyState, check_usable, read_state
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.fs.read_only import read_only_filesystem
-from ottla.storage.inventory_stamp import has_current_inventories
-from ottla.storage.journal.file import unapplied_names
-from ottla.storage.journal.layout import FILE_NAME as JOURNAL
-from ottla.storage.journal.replay import replay_journal
-from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, META_PROPERTIES, DirectoryError, LocalLogDirectory
-from ottla.storage.partitions.location import read_recovery_points
-from ottla.storage.tools.completeness import Missing, find_missing, read_trims
+from ottla.storage.logdir.directory import LOCK_FILE, META_PROPERTIES, DirectoryError
 from ottla.storage.tools.dump import Row
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.inspection import describe_directory, partition_directories
 from ottla.storage.tools.ownership import give_to_owner, keeping_owner
-from ottla.storage.tools.repair import partition_of, repair_partition
-from ottla.storage.tools.repair_metadata import plan_metadata_repair
-from ottla.storage.tools.verify import verify_partition
-lazy from ottla.engines.expected_logs import read_expected_logs
-lazy from ottla.engines.lost_topics import find_lost_topics, find_outdated
-
-_IN_USE_HINT = "stop the broker first"
+from ottla.system.file_modes import closed_to_others
+lazy from ottla.engines.storage_tools import Repair, take_survey
+lazy from ottla.storage.from_backup.repair import Backup, RepairFromBackup
+lazy from ottla.storage.tools.survey import Survey
+lazy from ottla.storage.tools.verify import Verifier, size_of_segments
 
 
 @click.group()
@@ -41,6 +35,17 @@ def storage() -> None:
     """Inspect, verify and repair a log directory."""
 
 
+def _split_directories(context: click.Context, parameter: click.Parameter, text: str | None) -> list[str] | None:
+    """Accept DIR,DIR as `ottla backup` does, and also one directory with a comma in its name."""
+    if text is None:
+        return None
+    existing = click.Path(exists=True, file_okay=False, path_type=Path)
+    names = [text] if os.path.isdir(text) else [name.strip() for name in text.split(",")]
+    paths = [Path(existing.convert(name, parameter, context)) for name in names]
+    return [path.as_posix() for path in {path.resolve(): path for path in paths}.values()]
+
+
+directories_argument = click.argument("directories", metavar="DIRECTORY", callback=_split_directories)
 directory_argument = click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
 
 
@@ -49,7 +54,7 @@ directory_argument = click.argument("directory", type=click.Path(exists=True, fi
 @json_option
 def info(directory: Path, as_json: bool) -> None:
     """Show the directory's cluster id, node id and partitions."""
-    _partitions(directory, is_read_only=True)
+    _partitions(str(directory), is_read_only=True)
     found = describe_directory(LocalFileSystem(), str(directory))
     if as_json:
         print_json(found)
@@ -75,25 +80,35 @@ def info(directory: Path, as_json: bool) -> None:
 
 
 @storage.command(epilog=examples("ottla storage verify backup"))
-@directory_argument
+@directories_argument
 @json_option
-def verify(directory: Path, as_json: bool) -> None:
-    """Read every partition and list the problems found. Modifies nothing; exits 1 if there are any."""
-    paths = _partitions(directory, is_read_only=True)
+def verify(directories: list[str], as_json: bool) -> None:
+    """Read every partition and list the problems found. Modifies nothing; exits 1 if there are any.
+
+    If the broker has several directories, list them all, as DIR,DIR. What its next start mends by itself, such as an
+    index that a crash has left unwritten, is only a remark on standard error.
+    """
+    count = sum(len(_partitions(directory, is_read_only=True)) for directory in directories)
     filesystem = read_only_filesystem()
-    with _locked(filesystem, directory):
-        journals = _replay_journals(filesystem, directory)
-        findings = journals.applied + journals.remaining
-        for path in paths:
-            findings += verify_partition(filesystem, path, was_running=_was_running(filesystem, directory))
-        findings += [one.finding for one in _find_missing(filesystem, directory)]
-    _print_findings(findings, as_json)
-    say(f"{count_text(len(paths), 'partition')} read, {count_text(len(findings), 'finding')}")
-    sys.exit(1 if findings else 0)
+    with _reporting(), _locked(filesystem, directories), transfer_progress() as start_progress:
+        survey = _survey(filesystem, directories)
+        is_online = any(_is_online_backup(filesystem, directory) for directory in directories)
+        verdict = Verifier(survey, start_progress(size_of_segments(survey)), is_online).verify_all()
+    for remark in verdict.remarks:
+        say(f"remark: {remark.path}: {remark.problem}")
+    _print_findings(verdict.findings, as_json)
+    say(f"{count_text(count, 'partition')} read, {count_text(len(verdict.findings), 'finding')}")
+    sys.exit(1 if verdict.findings else 0)
 
 
 @storage.command(epilog=examples("ottla storage repair backup --dry-run", "ottla storage repair backup --json"))
-@directory_argument
+@directories_argument
+@click.option(
+    "--from-backup",
+    metavar="BACKUP",
+    callback=_split_directories,
+    help="Remove nothing. Put back what is damaged or missing and intact in this backup, and list what is still lost.",
+)
 @click.option("--dry-run", is_flag=True, help="Show the repairs without applying them.")
 @click.option(
     "--cut-metadata",
@@ -103,161 +118,94 @@ def verify(directory: Path, as_json: bool) -> None:
 @click.option(
     "--give-up-missing",
     is_flag=True,
-    help="Also give up the records of missing segments and partitions. Their files must not be put back afterwards.",
+    help="Also give up the records of missing segments and partitions. No backup can put them back afterwards.",
 )
 @json_option
-def repair(directory: Path, dry_run: bool, cut_metadata: bool, give_up_missing: bool, as_json: bool) -> None:
-    """Remove corrupt batches and rebuild indexes. All other records keep their offsets.
+def repair(
+    directories: list[str],
+    from_backup: list[str] | None,
+    dry_run: bool,
+    cut_metadata: bool,
+    give_up_missing: bool,
+    as_json: bool,
+) -> None:
+    """Put lost records back from a backup, or remove corrupt batches. All other records keep their offsets.
 
-    Lists the lost offsets, and saves the removed bytes in *.removed files beside the segments. A transaction that may
-    have lost its marker is aborted. Intact partitions are not modified. The metadata log is the only record of the
-    topics, so it is truncated only with --cut-metadata; otherwise the command exits 1.
+    If the broker has several directories, list them all, as DIR,DIR. Try --from-backup first. It never replaces an
+    intact record, and exits 1 if anything is still lost.
 
-    The records in ottla-journal.*.unapplied files are restored first, where they continue their segments.
+    Without that option, the command gives up the corrupt batches. It lists their offsets, and saves their bytes in
+    *.removed files beside the segments. A transaction that may have lost its marker is aborted. The metadata log is the
+    only record of the topics, so it is truncated only with --cut-metadata; otherwise the command exits 1.
+
+    Both kinds of repair rebuild indexes, and apply the ottla-journal.*.unapplied files where their records fit.
     """
+    if from_backup is not None and (give_up_missing or cut_metadata):
+        raise click.UsageError(
+            "--from-backup gives nothing up, so it excludes --give-up-missing and --cut-metadata; run it first, alone"
+        )
     filesystem: FileSystem = read_only_filesystem() if dry_run else LocalFileSystem()
-    paths = _partitions(directory, is_read_only=dry_run)
-    with keeping_owner([] if dry_run else [str(directory), *paths]), _locked(filesystem, directory):
-        journals = _replay_journals(filesystem, directory)
-        findings = journals.applied + journals.remaining
-        missing = _find_missing(filesystem, directory)
-        errors = [_describe_missing(one, paths, give_up_missing) for one in missing if not one.is_corruption]
-        created = []
-        if give_up_missing:  # only on request: once a gap is filled, its file cannot be put back from a backup
-            created = _create_missing_partitions(filesystem, directory, missing)
-        errors += [f"{finding.path} was not fully applied" for finding in journals.remaining]
-        log_directory = LocalLogDirectory(filesystem, str(directory))
-        was_clean, durable_offsets = log_directory.read_clean_shutdown(), read_recovery_points(log_directory)
-        start_offsets = read_trims(log_directory)
-        has_inventories = has_current_inventories(filesystem, str(directory))
-        for path in (*paths, *created):
-            partition = partition_of(path)
-            lacks = [one for one in missing if one.partition == partition]
-            try:
-                lost_topics = []
-                if partition.topic == METADATA_TOPIC:
-                    lost_topics = _check_metadata(filesystem, directory, path, may_cut=cut_metadata)
-                durable_offset = max(
-                    durable_offsets.get(partition, 0),
-                    journals.end_offsets.get(partition, 0),
-                    *(one.end_offset for one in lacks),
-                )
-                findings += repair_partition(
-                    filesystem,
-                    path,
-                    durable_offset,
-                    given_up=[one.gap_start for one in lacks if one.gap_start is not None and give_up_missing],
-                    start_offset=start_offsets.get(partition, 0),
-                    has_current_inventory=has_inventories,
-                    was_clean=was_clean,
-                    was_running=_was_running(filesystem, directory),
-                    is_dry_run=dry_run,
-                    cuts_metadata=cut_metadata,
-                )
-                findings += lost_topics
-            except (KafkaStorageError, OSError) as error:
-                errors.append(f"{path} was not repaired: {error}")
-    if created and not dry_run:
-        give_to_owner(str(directory))
-    _print_findings(findings, as_json)
+    partitions = [path for directory in directories for path in _partitions(directory, is_read_only=dry_run)]
+    owned = [] if dry_run else [*directories, *partitions]
+    with _reporting(), closed_to_others(), keeping_owner(owned), _locked(filesystem, directories):
+        if from_backup is not None:
+            _repair_from_backup(filesystem, directories, from_backup, dry_run=dry_run, as_json=as_json)
+        work = Repair(_survey(filesystem, directories), dry_run, give_up_missing, cut_metadata)
+        work.run()
+    if work.survey.lost_logs and give_up_missing and not dry_run:
+        for directory in directories:
+            give_to_owner(directory)
+    _print_findings(work.findings, as_json)
     if not as_json:
-        lost = sum(finding.loses_bytes for finding in findings)
-        print_line(f"{count_text(len(findings), 'finding')}; {lost} bytes {'would be' if dry_run else 'were'} removed")
-    for message in errors:
+        lost, verb = sum(finding.loses_bytes for finding in work.findings), "would be" if dry_run else "were"
+        print_line(f"{count_text(len(work.findings), 'finding')}; {lost} bytes {verb} removed")
+    for message in work.errors:
         say_error(message)
-    sys.exit(1 if errors else 0)
+    sys.exit(1 if work.errors else 0)
 
 
-def _describe_missing(missing: Missing, partitions: Collection[str], gives_up_missing: bool) -> str:
-    """Say how a backup can restore the records. A repair always fills the gap at the end of a partition."""
-    message = f"{missing.finding.path}: {missing.finding.problem}; only a backup can restore this"
-    if missing.partition is None:
-        return message
-    if gives_up_missing or missing.finding.path in partitions:
-        return (
-            f"{message}. This repair gives up these offsets, so put the backup's file back only before it; "
-            "afterwards, see docs/operations/repair.md#copy-lost-records-from-a-backup"
-        )
-    return f"{message}. If no backup has these records, repair with --give-up-missing"
+def _repair_from_backup(
+    filesystem: FileSystem, directories: Sequence[str], backup: Sequence[str], *, dry_run: bool, as_json: bool
+) -> NoReturn:
+    source = Backup(read_only_filesystem(), backup)
+    work = RepairFromBackup(filesystem, directories, source, take_survey, is_dry_run=dry_run)
+    with transfer_progress() as start_progress:
+        outcome = work.run(start_progress)
+    refusals = [one._replace(problem=f"not mended: {one.problem}") for one in outcome.refusals]
+    problems = refusals + outcome.remaining if outcome.remaining else []  # a torn tail needs no backup
+    if as_json:
+        rows = [(one, True) for one in outcome.mended] + [(one, False) for one in problems]
+        print_json([{**finding._asdict(), "is_mended": is_mended} for finding, is_mended in rows])
+    else:
+        _print_findings(outcome.mended + problems, as_json=False)
+    summary = f"{count_text(len(outcome.mended), 'file')} {'would be mended' if dry_run else 'mended'}"
+    if not outcome.remaining:
+        say(f"{summary}, and nothing is lost")
+        sys.exit(0)
+    say_error(
+        f"{summary}, with {count_text(len(outcome.remaining), 'finding')} left; try another backup, or see "
+        "docs/operations/repair.md"
+    )
+    sys.exit(1)
 
 
-def _create_missing_partitions(filesystem: FileSystem, directory: Path, missing: list[Missing]) -> list[str]:
-    """Return the paths of the new directories. The broker's next start gives each its topic id."""
-    paths = [f"{directory}/{one.partition}" for one in missing if one.partition is not None]
-    created = [path for path in dict.fromkeys(paths) if not filesystem.exists(path)]
-    for path in created:
-        filesystem.make_directory(path)
-    filesystem.sync_directory(str(directory))
-    return created
+def _survey(filesystem: FileSystem, directories: Sequence[str]) -> Survey:
+    survey, names = take_survey(filesystem, directories), ",".join(directories)
+    if survey.home is None:
+        say(f"{names} has no readable cluster metadata; a broker needs it here or in another log directory")
+    elif survey.expected is None:
+        say(f"{names} has no readable cluster metadata, so missing partitions may go unnoticed")
+    if survey.lost_logs and (survey.expected is None or len(survey.expected.directory_ids) > len(directories)):
+        say("if the broker has further log directories, list them all, as DIR,DIR: a partition may have been moved")
+    return survey
 
 
-def _was_running(filesystem: FileSystem, directory: Path) -> bool:
-    exists = filesystem.exists
-    return exists(f"{directory}/{META_PROPERTIES}") and not exists(f"{directory}/{CLEAN_SHUTDOWN}")
-
-
-class _Journals(NamedTuple):
-    applied: list[Finding]
-    """The `.unapplied` files from which records were restored."""
-    remaining: list[Finding]
-    end_offsets: dict[TopicPartition, int]
-    """The offsets that the journals show to be durable."""
-
-
-def _replay_journals(filesystem: FileSystem, directory: Path) -> _Journals:
-    """Replay the journal and then the `.unapplied` files, among which it is now if it was stale."""
-    log_directory, found = LocalLogDirectory(filesystem, str(directory)), _Journals([], [], {})
-    if not filesystem.exists(f"{directory}/{JOURNAL}") and not unapplied_names(filesystem, str(directory)):
-        return found
-    expected = read_expected_logs(filesystem, str(directory))
-    has_topic = None if expected is None else expected.topic_ids.__contains__
-    try:
-        found.end_offsets.update(replay_journal(filesystem, log_directory, [log_directory], has_topic).end_offsets)
-    except DirectoryError as error:
-        raise click.ClickException(str(error)) from None
-    for name in unapplied_names(filesystem, str(directory)):
-        path = f"{directory}/{name}"
-        try:
-            replayed = replay_journal(filesystem, log_directory, [log_directory], has_topic, name)
-        except DirectoryError as error:
-            found.remaining.append(Finding(path, str(error).removeprefix(f"{path} ")))
-            continue
-        for partition, end_offset in replayed.end_offsets.items():
-            found.end_offsets[partition] = max(end_offset, found.end_offsets.get(partition, 0))
-        if replayed.restored_bytes:
-            problem = f"has {replayed.restored_bytes} bytes of records that the segments lack; a repair restores them"
-            found.applied.append(Finding(path, problem))
-        if replayed.problem is not None:
-            found.remaining.append(Finding(path, replayed.problem))
-    return found
-
-
-def _check_metadata(filesystem: FileSystem, directory: Path, path: str, *, may_cut: bool) -> list[Finding]:
-    """Return the topics that repairing the metadata log loses. Raises `KafkaStorageError` if it must not be cut."""
-    plan = plan_metadata_repair(filesystem, path)
-    if plan.cause is None:
-        return []
-    if not plan.end_offset and plan.known_end_offset:
-        raise KafkaStorageError(
-            f"{plan.cause}, and no snapshot replaces the start of the log, so a cut would leave no metadata; "
-            "restore it from a backup, or begin with an empty directory"
-        )
-    if not may_cut:
-        raise KafkaStorageError(
-            f"{plan.cause}, and truncating it would lose topics and settings; "
-            "restore it from a backup, or see --cut-metadata"
-        )
-    return list(find_lost_topics(filesystem, str(directory), plan))
-
-
-def _find_missing(filesystem: FileSystem, directory: Path) -> list[Missing]:
-    expected = read_expected_logs(filesystem, str(directory))
-    if expected is None and filesystem.exists(f"{directory}/{METADATA_TOPIC}-0"):
-        say(f"{directory} has no readable cluster metadata, so missing partitions may go unnoticed")
-    elif expected is None:
-        say(f"{directory} has no readable cluster metadata; a broker needs it here or in another log directory")
-    outdated = () if expected is None else find_outdated(filesystem, str(directory))
-    return [*map(Missing, outdated), *find_missing(filesystem, str(directory), expected)]
+def _is_online_backup(filesystem: FileSystem, directory: str) -> bool:
+    """A backup that has lost its manifest counts as one, which excuses the least."""
+    if read_state(filesystem, directory) != CopyState.BACKUP:
+        return False
+    manifest = find_manifest(filesystem, directory)
+    return manifest is None or manifest.is_online
 
 
 def _display(value: object) -> object:
@@ -266,14 +214,12 @@ def _display(value: object) -> object:
     return UNKNOWN if value is None else value
 
 
-def _partitions(directory: Path, *, is_read_only: bool) -> list[str]:
+def _partitions(directory: str, *, is_read_only: bool) -> list[str]:
     """Return the partition paths. Raises `click.ClickException` if this is not a log directory."""
     filesystem = LocalFileSystem()
-    if not directory.is_dir():
-        raise click.ClickException(f"{directory} is not a directory")
     try:
-        check_usable(filesystem, [str(directory)], is_read_only=is_read_only)
-        found = partition_directories(filesystem, str(directory))
+        check_usable(filesystem, [directory], is_read_only=is_read_only)
+        found = partition_directories(filesystem, directory)
     except DirectoryError as error:
         raise click.ClickException(str(error)) from None
     if not found and not filesystem.exists(f"{directory}/{META_PROPERTIES}"):
@@ -295,13 +241,21 @@ def _print_findings(findings: list[Finding], as_json: bool) -> None:
 
 
 @contextmanager
-def _locked(filesystem: FileSystem, directory: Path) -> Iterator[None]:
-    """Hold the directory's lock to keep brokers out."""
-    lock = filesystem.lock(f"{directory}/.lock")
-    if lock is None:
-        say_error(f"{directory} is in use; {_IN_USE_HINT}")
-        sys.exit(1)
+def _reporting() -> Iterator[None]:
     try:
         yield
-    finally:
-        lock.release()
+    except (BackupError, DirectoryError, KafkaStorageError, OSError) as error:
+        raise click.ClickException(str(error)) from None
+
+
+@contextmanager
+def _locked(filesystem: FileSystem, directories: Sequence[str]) -> Iterator[None]:
+    """Hold the directories' locks to keep brokers out."""
+    with ExitStack() as locks:
+        for directory in directories:
+            lock = filesystem.lock(f"{directory}/{LOCK_FILE}")
+            if lock is None:
+                say_error(f"{directory} is in use; stop the broker first")
+                sys.exit(1)
+            locks.callback(lock.release)
+        yield

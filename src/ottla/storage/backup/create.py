@@ -133,7 +133,8 @@ class BackupWriter:
     def _write_stamps(self) -> None:
         """Copy the stamps that make the inventories count, with the place that the metadata has in the backup."""
         sources = self._sources
-        home = next((prefix for prefix, directory in sources.intact.items() if directory is sources.home), "")
+        homes = [prefix for prefix, directory in sources.intact.items() if directory is sources.home]
+        home, *_ = homes or sources.lost
         for prefix, directory in sources.intact.items():
             if (stamp := inventory_stamp.read_stamp(self._files, directory.path)) is not None:
                 copied = stamp._replace(metadata_directory=f"../{home}" if home else ".")

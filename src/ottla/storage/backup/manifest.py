@@ -6,8 +6,10 @@ must still read the earlier ones. `checksum` is the SHA-256 of the other fields,
 
 import hashlib
 import json
+import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from ottla.storage.backup.files import MANIFEST_FILE, BackupError
@@ -82,6 +84,16 @@ def read_manifest(filesystem: FileSystem, backup: str) -> BackupManifest:
         return BackupManifest(*(fields[key] for key in BackupManifest._fields))
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError) as error:
         raise BackupError(f"{path} is corrupt ({error}); fetch it again, or use another backup") from error
+
+
+def find_manifest(filesystem: FileSystem, directory: str) -> BackupManifest | None:
+    """Return the manifest of the backup that a log directory belongs to, if it is readable. Raises `OSError`."""
+    if read_state(filesystem, directory) is None:
+        return None
+    for backup in (directory, os.path.dirname(os.path.abspath(directory))):  # the parent, if it has several
+        with suppress(BackupError):
+            return read_manifest(filesystem, backup)
+    return None
 
 
 def _parse_entry(name: str, fields: Mapping[str, Any]) -> StoredFile:

@@ -68,7 +68,7 @@ def rewrite_unflushed(filesystem: FileSystem, directory: str, log_paths: Sequenc
     ends = [base_offset for base_offset, _ in log_paths[1:]]
     last = flushed_offset + 1
     affected = [path for (_, path), end in zip(log_paths, [*ends, last], strict=False) if end > flushed_offset]
-    for path in affected:
+    for path in () if filesystem.is_temporary() else affected:  # a read-only broker or a tool would copy into memory
         _copy(filesystem, path)
     with suppress(FileNotFoundError):  # synced by a log's first flush
         _copy(filesystem, f"{directory}/{PARTITION_METADATA}")

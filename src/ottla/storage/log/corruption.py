@@ -10,7 +10,7 @@ from ottla.storage.fs.file_names import CORRUPT_MARKER, REMOVED_SUFFIX
 from ottla.storage.fs.files import File, FileSystem
 
 REMEDY: Final = (
-    "stop the broker, mend the files from a backup if you have one, and then run `ottla storage repair`; "
+    "stop the broker and run `ottla storage repair`, first with --from-backup if you have a backup; "
     "see docs/operations/repair.md"
 )
 _COPY_BYTES: Final = 1 << 20

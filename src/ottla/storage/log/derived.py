@@ -148,6 +148,16 @@ def _load_snapshot(log: LoadingLog, producers: ProducerStates, first_offset: int
     return 0
 
 
+def has_corrupt_snapshot(log: LoadingLog, offset: int) -> bool:
+    if not log.has_file(offset, SNAPSHOT_SUFFIX):
+        return False
+    try:
+        decode_snapshot(log.filesystem.read(log.path(offset, SNAPSHOT_SUFFIX)))
+    except CorruptSnapshot:
+        return True
+    return False
+
+
 def replace_snapshot(log: LoadingLog, offset: int) -> None:
     """The old snapshot may cover lost batches, so that a later startup would take their retries for duplicates."""
     path = log.path(offset, SNAPSHOT_SUFFIX)
@@ -159,7 +169,10 @@ def remove_stray_snapshots(log: LoadingLog, end_offset: int) -> None:
     """Delete all snapshots but the latest up to `end_offset` and the earlier ones at segment boundaries."""
     offsets = file_offsets(log.names, SNAPSHOT_SUFFIX)
     newest = max((offset for offset in offsets if offset <= end_offset), default=0)
-    kept = {newest, *(segment.base_offset for segment in log.segments)}
+    kept = {segment.base_offset for segment in log.segments}
+    # A crash during a roll or a shutdown can tear the latest. After a clean shutdown, it has been loaded already.
+    if newest not in kept and not (log.last_run.needs_validation and has_corrupt_snapshot(log, newest)):
+        kept.add(newest)
     for offset in offsets:
         if offset > end_offset or offset not in kept:
             log.remove_file(offset, SNAPSHOT_SUFFIX)

@@ -13,7 +13,7 @@ from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.gaps import LOSS_REMEDY
+from ottla.storage.log.gaps import CLIENT_REMEDY, LOSS_REMEDY
 
 _log = logging.getLogger(__name__)
 
@@ -26,7 +26,7 @@ def report_failed_read(
     if _is_file_removed(context, error):
         message = f"{partition}: {error.filename} was removed, so its records are missing. Consumers stop there"
         problem = Problem(ProblemKind.DATA_LOSS, error.filename, f"{message}: {LOSS_REMEDY}", topic=partition.topic)
-        refusal = CorruptMessage(f"{partition}: records are missing; see the broker's log")
+        refusal = CorruptMessage(f"{partition}: the records of a removed segment are missing; {CLIENT_REMEDY}")
     else:
         problem = Problem(ProblemKind.READ, partition, f"{partition} cannot be read: {error}", is_outage=True)
         refusal = KafkaStorageError(problem.message)

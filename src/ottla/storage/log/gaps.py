@@ -21,9 +21,10 @@ from ottla.storage.log.reader import read_segments
 from ottla.storage.log.segment_list import SegmentList
 
 LOSS_REMEDY: Final = (
-    "stop the broker and put the files back from a backup, or give the records up with "
-    "`ottla storage repair --give-up-missing`; see docs/operations/repair.md"
+    "stop the broker, and run `ottla storage repair` with --from-backup or else with --give-up-missing; "
+    "see docs/operations/repair.md"
 )
+CLIENT_REMEDY: Final = "the broker's operator can run `ottla storage repair`; see docs/operations/repair.md"
 _MAX_NAMED: Final = 3
 
 _log = logging.getLogger(__name__)
@@ -92,7 +93,7 @@ class Gaps:
 
     def _refusal(self, gap: Loss | Damage) -> CorruptMessage:
         state = "missing" if isinstance(gap, Loss) else "damaged"
-        return CorruptMessage(f"{self._partition}: the records at {_describe([gap])} are {state}; see the broker's log")
+        return CorruptMessage(f"{self._partition}: the records at {_describe([gap])} are {state}; {CLIENT_REMEDY}")
 
 
 def _describe(gaps: Sequence[Loss | Damage]) -> str:

@@ -140,8 +140,7 @@ def find_files(log: LoadingLog) -> Iterator[None]:
     log.last_run = log.last_run.with_flag_files(log.names.__contains__)
     yield
     if INVENTORY in log.names:
-        log.inventory = read_inventory(log.filesystem, log.directory) or Inventory()
-        log.durable_offset = max(log.durable_offset, log.inventory.end_offset)
+        _load_inventory(log)
     bases = file_offsets(log.names, LOG_SUFFIX)
     _remove_orphaned_indexes(log, bases)
     if log.last_run.had_failed_fsync:
@@ -151,6 +150,17 @@ def find_files(log: LoadingLog) -> Iterator[None]:
     if log.last_run.was_corrupt:
         log.durable_offset = max(log.durable_offset, read_marked_offset(log.filesystem, log.directory))
         log.recovery_point = 0
+
+
+def _load_inventory(log: LoadingLog) -> None:
+    inventory = read_inventory(log.filesystem, log.directory)
+    if inventory is None:
+        path = f"{log.directory}/{INVENTORY}"
+        _log.warning("%s is corrupt and is rebuilt from the files, so an earlier loss of one goes unnoticed", path)
+        log.filesystem.remove(path)
+        return
+    log.inventory = inventory
+    log.durable_offset = max(log.durable_offset, inventory.end_offset)
 
 
 def _find_losses(log: LoadingLog) -> None:

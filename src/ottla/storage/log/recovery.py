@@ -67,6 +67,7 @@ from ottla.storage.fs.file_names import (
     LOG_SUFFIX,
     PARTITION_METADATA,
     RESUME_POINTS,
+    SNAPSHOT_SUFFIX,
     file_offsets,
     log_directory_of,
 )
@@ -260,10 +261,12 @@ def _validate(log: LoadingLog, scope: _Scope) -> None:
                 write_if_space(segment.store_indexes)
             return
         segment.store_indexes()
-        if may_lack_batches:
-            # The producer snapshot after this segment may list batches that the log no longer has. A later startup
-            # would load it, take a producer's retry of such a batch for a duplicate, and not append that batch.
-            derived.replace_snapshot(log, log.segments[segment_index + 1].base_offset)
+        # The producer snapshot after this segment may list batches that the log no longer has. A later startup would
+        # load it, take a producer's retry of such a batch for a duplicate, and not append that batch. And a crash
+        # during the roll may have torn the snapshot, which is the only copy once retention has deleted this segment.
+        next_base_offset = log.segments[segment_index + 1].base_offset
+        if may_lack_batches or derived.has_corrupt_snapshot(log, next_base_offset):
+            derived.replace_snapshot(log, next_base_offset)
 
 
 def _recover_segment(log: LoadingLog, segment_index: int, resume: ResumePoint | None) -> bool:
@@ -400,6 +403,10 @@ def _sync_segments(log: LoadingLog, segments: list[Segment]) -> None:
         if is_txn_index_stored:
             segment.txn_index.sync()
         derived.sync_indexes(log, segment)
+    for segment in segments[1:]:  # the flush after the roll would have synced the producer snapshot at its start
+        if log.has_file(segment.base_offset, SNAPSHOT_SUFFIX):
+            with suppress(FileNotFoundError):  # on a full disk, `_validate` removes an outdated one
+                log.filesystem.sync_file(log.path(segment.base_offset, SNAPSHOT_SUFFIX))
     for path in _directory_and_parent(log):
         log.filesystem.sync_directory(path)
 
@@ -465,7 +472,8 @@ def _settle_end(log: LoadingLog) -> bool:
         raise log.corrupt(f"the records from offset {log.losses[0].start} are missing")
     if log.last_run.was_corrupt:
         clear_marker(log.filesystem, log.directory)  # the whole log has now passed validation
-    derived.truncate_epochs(log, active.next_offset)
+    # Lost records keep their epochs. By those, a repair tells whether a backup has the same records at their offsets.
+    derived.truncate_epochs(log, max(active.next_offset, log.durable_offset))
     derived.remove_stray_snapshots(log, active.next_offset)
     return is_reset
 

@@ -12,7 +12,8 @@ from ottla.config.topic_settings import JAFKA_FORMAT
 from ottla.errors import KafkaStorageError
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.log.crash import Shutdown, last_shutdown
+from ottla.storage.log.crash import LastRun, Shutdown, last_shutdown
+from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import (
     HIGH_WATERMARKS,
@@ -116,6 +117,11 @@ class PartitionLocation:
     def shutdown(self) -> Shutdown:
         """How the log's last run ended."""
         return last_shutdown(self.directory, is_clean=self.is_clean)
+
+    def load_point(self, *, is_volume_synced: bool = False) -> LoadPoint:
+        """Return what recovery must know about the log."""
+        last_run = LastRun(self.shutdown, is_volume_synced)
+        return LoadPoint(last_run, self.recovery_point, self.log_start_offset, self.acknowledged_offset)
 
     @property
     def has_kafka_format(self) -> bool:

@@ -83,6 +83,10 @@ class PartitionRegistry:
         self.all_directories = open_directories(self._filesystem, self._all_paths)
         self.directories = self.all_directories[: len(set(self._directory_paths))]
 
+    def adopt(self, directories: Sequence[LocalLogDirectory]) -> None:
+        """In place of `open`, for a tool that has locked the directories itself."""
+        self.directories = self.all_directories = directories
+
     def find(self) -> None:
         """Find the partitions; nothing is changed. Raises `DirectoryError`, `CorruptCheckpoint`."""
         for directory in self.all_directories:

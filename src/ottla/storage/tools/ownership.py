@@ -5,11 +5,14 @@ import stat
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import Final
 
 from ottla.storage.fs.file_names import REMOVED_SUFFIX, is_log_file
 from ottla.storage.journal.file import UNAPPLIED_SUFFIX
-from ottla.storage.logdir.directory import LOCK_FILE
+from ottla.storage.logdir.directory import BOOT_ID, LOCK_FILE, META_PROPERTIES
 from ottla.system.system import IS_WINDOWS
+
+_DIRECTORY_FILES: Final = (LOCK_FILE, META_PROPERTIES, BOOT_ID)
 
 
 @contextmanager
@@ -41,7 +44,7 @@ def give_to_owner(directory: str) -> None:
 def _restore_owner(directory: int) -> None:
     owner = os.fstat(directory)
     for name in os.listdir(directory) if owner.st_uid else ():
-        if is_log_file(name) or name == LOCK_FILE or name.endswith((REMOVED_SUFFIX, UNAPPLIED_SUFFIX)):
+        if is_log_file(name) or name in _DIRECTORY_FILES or name.endswith((REMOVED_SUFFIX, UNAPPLIED_SUFFIX)):
             found = os.stat(name, dir_fd=directory, follow_symlinks=False)
             if found.st_uid == 0 and stat.S_ISREG(found.st_mode) and found.st_nlink == 1:  # a link may lead anywhere
                 os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)

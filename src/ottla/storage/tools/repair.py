@@ -7,16 +7,11 @@ Offsets that are given up get an empty batch, also at the start of the log. So a
 the next record, instead of being told that its offset is out of range.
 """
 
-from collections.abc import Callable, Collection, Sequence
-from typing import Final
+from collections.abc import Collection
 
-from ottla.clock import SystemClock
 from ottla.config.log_config import LogConfig
-from ottla.engine import Sync
 from ottla.model import METADATA_TOPIC, TopicPartition
-from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import (
-    JAFKA_SUFFIX,
     LOG_SUFFIX,
     MOVED_MARKER,
     RECOVERY_POINT,
@@ -27,7 +22,6 @@ from ottla.storage.fs.file_names import (
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import JafkaTopicLog
-from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import clear_marker, read_marked_offset, write_marker
 from ottla.storage.log.crash import LastRun, Shutdown
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET
@@ -47,30 +41,13 @@ from ottla.storage.log.segment import format_offset
 from ottla.storage.log.swap import finish_swaps
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.gaps import find_gaps
+from ottla.storage.tools.offline import NEVER_MS, offline_context
+from ottla.storage.tools.partition_files import read_partition
+from ottla.storage.tools.rehearsal import has_only_jafka_segments
 from ottla.storage.tools.repair_jafka import repair_jafka_segments
 from ottla.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.storage.tools.repair_segments import apply_edits, plan_edits
-from ottla.storage.tools.verify import verify_partition
-
-_NEVER_MS: Final = 2**61
-
-
-class InlineOffload:
-    """An `engine.Offload` for offline tools, which runs all work immediately."""
-
-    def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        work()
-        done(None)
-
-    def sync(self, syncs: Sequence[Sync]) -> None:
-        for file, done in syncs:
-            self.submit(file.sync, done)
-
-    def call_soon(self, callback: Callable[[], None]) -> None:
-        callback()
-
-    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
-        callback()
+from ottla.storage.tools.survey import StoredLog
 
 
 def repair_partition(
@@ -95,11 +72,11 @@ def repair_partition(
     `cuts_metadata`. A dry run needs an overlay file system. Raises `KafkaStorageError`, `OSError`.
     """
     partition = partition_of(path)
-    if filesystem.exists(f"{path}/{MOVED_MARKER}"):  # a moved log needs it until its name is durable
-        filesystem.sync_directory(path.rpartition("/")[0])
-    finish_swaps(filesystem, path)
-    found = list(verify_partition(filesystem, path, was_running=was_running))
+    settle_files(filesystem, path)
+    read = read_partition(filesystem, path, skips_active_indexes=was_running)
+    found = read.damage + read.derived
     if partition.topic == METADATA_TOPIC:
+        found = plan_metadata_repair(filesystem, path).findings() + read.derived
         return _repair_metadata(filesystem, path, found, may_cut=cuts_metadata) if found and not is_dry_run else found
     durable_offset = max(durable_offset, read_marked_offset(filesystem, path))
     inventory = (read_inventory(filesystem, path) if has_current_inventory else None) or Inventory()
@@ -118,6 +95,24 @@ def repair_partition(
         _remove_snapshots(filesystem, path)
     _rebuild(filesystem, partition, path, found, start_offset)
     return lost + [finding for finding in others if not finding.loses_bytes]
+
+
+def settle_files(filesystem: FileSystem, path: str) -> None:
+    """Complete an interrupted compaction, and remove temporary files. Raises `KafkaStorageError`, `OSError`."""
+    if filesystem.exists(f"{path}/{MOVED_MARKER}"):  # a moved log needs it until its name is durable
+        filesystem.sync_directory(path.rpartition("/")[0])
+    finish_swaps(filesystem, path)
+
+
+def rebuild_partition(filesystem: FileSystem, log: StoredLog, durable_offset: int, found: list[Finding]) -> None:
+    """Rebuild the derived files of a log that lacks no record, and has no invalid bytes.
+
+    `found` is what is wrong with those files. Raises `KafkaStorageError`, `OSError`.
+    """
+    filesystem.remove(f"{log.path}/{RESUME_POINTS}")
+    write_marker(filesystem, log.path, durable_offset)
+    remove_inventory(filesystem, log.path)  # it may be from before Kafka has run, and `_rebuild` writes a new one
+    _rebuild(filesystem, log.partition, log.path, found, log.point.log_start_offset)
 
 
 def _add_empty_start(
@@ -182,21 +177,13 @@ def _rebuild(
     for finding in found:
         if finding.path.endswith(SNAPSHOT_SUFFIX):
             filesystem.remove(finding.path)
-    context = LogContext(
-        clock=SystemClock(),
-        filesystem=filesystem,
-        offload=InlineOffload(),
-        open_files=OpenFiles(filesystem),
-        schedule_flush=lambda log: None,
-        syncs_appends=False,
-    )
-    names = filesystem.list(path)
+    context = offline_context(filesystem)
     log: JafkaTopicLog | PartitionLog
-    if file_offsets(names, JAFKA_SUFFIX) and not file_offsets(names, LOG_SUFFIX):
+    if has_only_jafka_segments(filesystem, path):
         log = JafkaTopicLog(context, partition, path, LogConfig(), JafkaLogSettings(), Shutdown.UNKNOWN)
     else:
         point = LoadPoint(LastRun(Shutdown.UNKNOWN), log_start_offset=start_offset)
-        log = load_log(context, partition, path, LogConfig(), point, _NEVER_MS)
+        log = load_log(context, partition, path, LogConfig(), point, NEVER_MS)
     work = log.begin_flush()
     work.run()
     log.end_flush(work, None)
