@@ -56,8 +56,8 @@ def form_of(response):
             options = markup[markup.index(tag) :].partition("</select>")[0]
             chosen = re.search(r'value="([^"]*)" selected', options) or re.search(r'value="([^"]*)"', options)
             form[name[1]] = html.unescape(chosen[1])
-        elif "checkbox" not in tag:
-            form[name[1]] = html.unescape(value[1])
+        elif "checkbox" not in tag or " checked" in tag:
+            form[name[1]] = html.unescape(value[1]) if value else "on" * ("checkbox" in tag)
     return form
 
 
@@ -67,6 +67,11 @@ async def submit(client, path, **changes):
     form |= {name: change(form[name]) if callable(change) else change for name, change in changes.items()}
     form = {name: value for name, value in form.items() if value is not None}
     return await client.post(path, data=form, follow_redirects=True)
+
+
+async def confirm(client, warning, **changes):
+    """Tick "Continue anyway" on a page that has stopped at a doubt, and send its form with `changes`."""
+    return await client.post(warning.url, data=form_of(warning) | changes | {"anyway": "on"}, follow_redirects=True)
 
 
 def field_errors(response):

@@ -7,15 +7,16 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from urllib.parse import urljoin
 
 import pytest
 
-from ottla.client.sync import Admin
+from ottla.client.sync import Admin, Producer
 from ottla.console.app import ACTIONS, VIEWS
 from ottla.testing import EmbeddedBroker
 from tests.support.polling import wait_until
-from tests.support.process import OTTLA, command, refused, serving
+from tests.support.process import OTTLA, command, launched, refused, serving
 from tests.support.web import FREE, csrf_token, request, serve_with_http, standalone_console
 
 pytestmark = pytest.mark.slow
@@ -108,6 +109,37 @@ def test_console_is_refused_off_loopback_without_a_login(tmp_path):
     flags = ("--http", "0.0.0.0:0", "--console-allow-anonymous", "--console", "read-only")
     with serve_with_http(tmp_path, *flags) as server:
         assert [request(server, path).status for path in ("/", "/topics-create")] == [200, 403]
+
+
+@pytest.mark.parametrize("service", ["console", "registry"])
+def test_a_forwarded_request_needs_a_login_or_the_services_own_option(tmp_path, service):
+    def statuses(url, path):
+        headers = ({}, {"X-Forwarded-For": "192.0.2.1"})
+        return [request(SimpleNamespace(url=url), path, **one).status for one in headers]
+
+    with serve_with_http(tmp_path, "--registry", FREE, f"--{service}-allow-anonymous") as server:
+        urls = {"console": server.url, "registry": server.wait_for_output(r"registry on (\S+)\n")[1]}
+        for name, url in urls.items():
+            assert statuses(url, "/schemas") == [200, 200 if name == service else 403]
+        assert statuses(server.url, "/readyz") == [200, 200]
+        for flags, status in (([], 403), (["--allow-anonymous"], 200)):
+            with launched([*OTTLA, service, "-b", server.address, "--listen", FREE, *flags]) as alone:
+                assert statuses(alone.wait_for_output(r" on (\S+)\n")[1], "/schemas") == [200, status]
+
+
+def test_both_consoles_log_a_successful_resend(server):
+    with Producer(server.address) as producer:
+        producer.send("resent", b"v")
+    with standalone_console(server.address) as alone:
+        for count, console in enumerate((server, alone), 1):
+            form = {"csrf": csrf_token(console), "target": "resent", "action": "send"}
+            job = urljoin("/topics/resent/resend", request(console, "/topics/resent/resend", form).headers["Location"])
+            wait_until(
+                lambda it=console, job=job: 'data-phase="ready"' in request(it, job).text, "the search has ended"
+            )
+            request(console, job, form)
+            line = f"INFO ottla.console: a visitor resent {count} of {count} records"
+            wait_until(lambda it=console, line=line: line in it.printed, "the result is logged")
 
 
 def test_console_reaches_a_broker_that_advertises_another_address(server, tmp_path):

@@ -58,12 +58,12 @@ def test_the_form_counts_the_records_and_names_the_groups_that_have_not_read_the
         consumer.subscribe("t")
         next(iter(consumer))
         page = visit(broker, lambda client: client.get("/topics/t/empty"))
-    assert "This deletes 3 records" in page.text
-    assert rows(page) == [["no-commit", "3"], ["<behind>", "2"], ["one-commit", "1"]]
+    assert "This deletes up to 3 records" in page.text
+    assert rows(page) == [["no-commit", "up to 3"], ["<behind>", "up to 2"], ["one-commit", "up to 1"]]
 
 
 @pytest.mark.parametrize(
-    ("api", "text"), [("ListGroups", "Not all groups could be checked"), ("OffsetFetch", "g unknown")]
+    ("api", "text"), [("ListGroups", "groups that could not be checked"), ("OffsetFetch", "g unknown")]
 )
 def test_a_topic_can_be_emptied_although_its_groups_cannot_be_checked(broker, api, text):
     with sync.Admin(broker.address) as admin:
@@ -76,7 +76,7 @@ def test_a_topic_can_be_emptied_although_its_groups_cannot_be_checked(broker, ap
 
 def test_records_are_counted_only_until_the_form_is_confirmed(broker):
     mistyped = visit(broker, lambda client: submit(client, "/topics/t/empty", confirm="u"))
-    assert "This deletes 3 records" in mistyped.text
+    assert "This deletes up to 3 records" in mistyped.text
     broker.faults.error("DeleteRecords", "POLICY_VIOLATION")
     failed = visit(broker, lambda client: submit(client, "/topics/t/empty", confirm="t"))
     assert (failed.is_error, "This deletes" in failed.text) == (True, False)
@@ -86,7 +86,7 @@ def test_records_that_are_deleted_already_do_not_count_as_unread(broker):
     with sync.Admin(broker.address) as admin:
         admin.groups.commit("g", {TopicPartition("t", 0): 0})
         admin.delete_records({TopicPartition("t", 0): 2})
-    assert rows(visit(broker, lambda client: client.get("/topics/t/empty"))) == [["g", "1"]]
+    assert rows(visit(broker, lambda client: client.get("/topics/t/empty"))) == [["g", "up to 1"]]
 
 
 @pytest.mark.parametrize(("name", "reason"), [("prices", "cleanup.policy=compact"), ("_schemas", "internal topic")])

@@ -10,7 +10,7 @@ from ottla.client import TopicPartition, sync
 from ottla.client.registry import Schema
 from ottla.schemas.wire import frame
 from ottla.times import ExactTime
-from tests.console.support import field_errors, submit, text_of, visiting, with_registry
+from tests.console.support import confirm, field_errors, submit, text_of, visiting, with_registry
 from tests.support.web import request, serve_with_http
 
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
@@ -82,7 +82,7 @@ def test_a_form_stops_at_a_doubt_until_it_is_confirmed(broker, path, fields, pro
             stopped = await submit(client, path, **fields)
             assert (stopped.status_code, problem in text_of(stopped.text), changes()) == (400, True, before)
             assert 'name="anyway"' in stopped.text
-            assert (await submit(client, path, **fields, anyway="on")).status_code == 200
+            assert (await confirm(client, stopped)).status_code == 200
             assert changes() != before
 
     asyncio.run(check())

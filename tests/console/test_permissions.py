@@ -8,7 +8,8 @@ import pytest
 
 from ottla.acls import Resource
 from ottla.client import Producer, ProducerSettings
-from ottla.client.admin.offset_reset import apply_reset
+from ottla.client.admin.offset_reset import plan_reset
+from ottla.client.requests.positions import START
 from ottla.console.app import ACTIONS
 from ottla.model import TopicPartition
 from tests.security.support import asynchronous
@@ -67,7 +68,7 @@ TABLE = [
     Row("/topics/{topic}/grow", "ALTER topic", "total=2"),
     Row("/topics/{topic}/empty", "DELETE topic", f"confirm={TOPIC}"),
     Row("/topics/{topic}/delete", "DELETE topic | DELETE cluster", f"confirm={TOPIC}"),
-    Row("/groups/reset", "READ group, READ topic", f"id={GROUP}&plan={TOPIC}-0:0"),
+    Row("/groups/reset", "READ group, READ topic", f"id={GROUP}&plan={{digest}} 0 {TOPIC}-0:0"),
     Row("/groups/forget", "DELETE group, READ topic", f"id={GROUP}&topic={TOPIC}"),
     Row("/groups/delete", "DELETE group", f"id={GROUP}"),
     Row("/transactions/abort", "WRITE transactional_id", f"id={TRANSACTION}&started={{started}}"),
@@ -87,7 +88,7 @@ async def list_clients():
 
 async def prepare(services, row):
     """Give the cluster what the row's page shows or changes, and return its console and the page's query."""
-    admin, registry_url, started = services.admin, None, None
+    admin, registry_url, started, digest = services.admin, None, None, None
     for topic in (TOPIC, "other"):
         await admin.create_topic(topic)
     settings = ProducerSettings(transactional_id=TRANSACTION if "transaction" in row.path else None)
@@ -99,13 +100,16 @@ async def prepare(services, row):
     if settings.transactional_id:
         started = (await admin.transactions.describe(TRANSACTION)).start_time_ms
     if "group" in row.needs:
-        await apply_reset(admin, GROUP, {TopicPartition(TOPIC, 0): 1})
+        await admin.groups.commit(GROUP, {TopicPartition(TOPIC, 0): 1})
+        digest = (await plan_reset(admin, GROUP, START, [], [])).positions.digest
     if row.path.startswith("/schemas"):
         registry = services.registry()
         registry_url, root = services.serve(registry), services.caller(registry, "root")
         for schema in (avro("A"), avro("A", WEIGHT | {"default": 0})):
             (await root.post(f"/subjects/{TOPIC}-value/versions", json=schema)).raise_for_status()
-    return await services.console(registry_url, list_clients=list_clients), row.query.format(started=started)
+    return await services.console(registry_url, list_clients=list_clients), row.query.format(
+        started=started, digest=digest
+    )
 
 
 async def visit(services, visitor, row, query):
@@ -200,6 +204,9 @@ async def test_a_read_only_console_refuses_every_change_even_by_a_super_user():
 async def test_a_login_leads_to_no_other_site():
     async with secured() as services:
         ann = await services.visitor(await services.console(), "ann")
-        for target in ("/topics", "//other.example", "/\\other.example", "http://other.example", "/../other"):
+        own = ["/topics", "/topics/a..b", "/groups/offsets?id=//../x"]
+        hosts = ["//other.example", "/\\other.example", "/\t/other.example", "http://other.example", "other.example"]
+        parents = ["/../other", "/topics/../../other", "/%2e%2E/other", "/a/..\\..\\other", "/..", "/..#", "/..?a"]
+        for target in own + hosts + parents:
             response = await ann.get("/login", params={"next": target})
-            assert response.headers["Location"] == ("./topics" if target == "/topics" else "./")
+            assert response.headers["Location"] == (f".{target}" if target in own else "./")

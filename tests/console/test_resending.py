@@ -84,9 +84,12 @@ def test_finished_letters_and_receipts_are_named_before_they_are_sent(ottla_brok
                 preview = await submit(client, f"/topics/dead/resend?{query}", target="t")
                 assert re.findall(r"(?:already finished|Receipts of a replay): (\d)", preview.text) == counts
             notes_by_offset = {0: ["finished this"], 1: ["finished this"], 2: [], 4: ["the receipt"], 6: []}
-            for offset, notes in notes_by_offset.items():  # the replay's marks are at 3 and 5
+            notes_by_offset |= {3: ["marks the progress"], 5: ["marks the progress"]}
+            for offset, notes in notes_by_offset.items():
                 page = await client.get(f"/topics/dead/records/0/{offset}/resend")
-                assert re.findall("finished this|the receipt", page.text) == notes
+                assert re.findall("finished this|the receipt|marks the progress", page.text) == notes
+            labels = re.findall(">(receipt|replay mark)<", (await client.get("/topics/dead")).text)
+            assert labels == ["replay mark", "receipt", "replay mark"]
 
     asyncio.run(check())
 

@@ -17,10 +17,11 @@ def test_sessions_end_when_idle_or_old():
         idle, busy = await sessions.log_in(*login), await sessions.log_in(*login)
         for _ in range(LIFETIME_SECONDS // IDLE_SECONDS):
             clock.advance(IDLE_SECONDS - 1)
-            assert await sessions.find(busy.id) is busy
-        assert await sessions.find(idle.id) is sessions.anonymous
+            assert sessions.find(busy.id) is busy
+        assert sessions.find(idle.id) is sessions.anonymous
         clock.advance(60)
-        assert await sessions.find(busy.id) is sessions.anonymous
+        assert sessions.find(busy.id) is sessions.anonymous
+        await sessions.close()
 
     with EmbeddedBroker(secure=True) as broker:
         asyncio.run(check(broker))

@@ -14,7 +14,7 @@ from ottla.client.registry import RegistryClient, Schema, SchemaType
 from ottla.console.editing import MAX_EDITED_BYTES
 from ottla.records.hashing import partition_for_key
 from ottla.schemas.wire import frame, frame_in_header
-from tests.console.support import field_errors, form_of, submit, text_of, values, visiting, with_registry
+from tests.console.support import confirm, field_errors, form_of, submit, text_of, values, visiting, with_registry
 from tests.support.ports import find_free_port
 
 CUSTOMER = {"type": "record", "name": "Customer", "fields": [{"name": "age", "type": "int"}]}
@@ -154,9 +154,10 @@ def test_a_resend_creates_no_topic_and_asks_before_breaking_a_schema(ottla_broke
         async with visiting(ottla_broker.address, registry=with_registry(registry.url)) as client:
             for target in ("absent", "_schemas", "no/name"):
                 assert list(field_errors(await submit(client, path, target=target))) == ["target"]
-            assert list(field_errors(await submit(client, path, target="orders"))) == ["allow_raw"]
+            stopped = await submit(client, path, target="orders")
+            assert "orders has a schema and this value has none" in stopped.text
             assert stored(ottla_broker, "orders") == []
-            await submit(client, path, target="orders", allow_raw="on")
+            await confirm(client, stopped)
             assert "absent" not in (await client.get("/topics")).text
         assert len(stored(ottla_broker, "orders")) == 1
         async with visiting(ottla_broker.address, is_read_only=True) as client:

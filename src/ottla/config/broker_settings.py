@@ -883,7 +883,7 @@ OTTLA_SETTINGS: Final = table(
             doc="Where a cluster keeps its objects: `database` for its database, `s3://BUCKET/PREFIX`, configured by "
                 "the AWS variables or `?endpoint=&region=`, or `file:///PATH` for a shared folder."),
     Setting("ottla.console.allow.anonymous", BOOLEAN, False, None, LOW, READ_ONLY,
-            doc="Serve the console off loopback even without a login; also set by `--console-allow-anonymous`."),
+            doc="Serve the console to other hosts without a login; also set by `--console-allow-anonymous`."),
     Setting("ottla.console.allow.hosts", LIST, (), None, LOW, READ_ONLY,
             doc="The DNS names of the console, besides `localhost`. `--console-allow-host` adds to them."),
     Setting("ottla.console.mode", STRING, "on", one_of("on", "read-only", "off"), LOW, READ_ONLY,
@@ -949,7 +949,7 @@ OTTLA_SETTINGS: Final = table(
             doc="`HOST:PORT` on which `ottla serve` offers the schema registry; also set by `--registry`. If unset "
                 "or empty, no port opens."),
     Setting("ottla.registry.allow.anonymous", BOOLEAN, False, None, LOW, READ_ONLY,
-            doc="Serve the registry off loopback even without a login; also set by `--registry-allow-anonymous`."),
+            doc="Serve the registry to other hosts without a login; also set by `--registry-allow-anonymous`."),
     Setting("ottla.registry.allow.hosts", LIST, (), None, LOW, READ_ONLY,
             doc="The DNS names of the registry, besides `localhost`. `--registry-allow-host` adds to them."),
     Setting("ottla.registry.client.config", STRING, None, None, LOW, READ_ONLY,

@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -30,18 +31,17 @@ from ottla.console.pages import (
     transactions,
 )
 from ottla.console.problems import EXPECTED, Rejected, explain
-from ottla.console.sessions import Sessions
+from ottla.console.sessions import VERIFY_SECONDS, Sessions
 from ottla.console.settings import ConsoleSettings
 from ottla.console.static_files import static_routes
-from ottla.console.visit import Page, Visit, cookie_name, url
+from ottla.console.visit import Page, Visit, cookie_name
 from ottla.errors import SaslAuthenticationFailed
 from ottla.inputs.doubts import Doubts
+from ottla.web.hosts import HostRules
 
 TIMEOUT_SECONDS: Final = 30
 MAX_FORM_BYTES: Final = 16 * 1024 * 1024
 MAX_LOGIN_BYTES: Final = 64 * 1024
-MAX_NEXT_LENGTH: Final = 1500
-"""The longest URL to which a login returns. Quoted again, it must fit the 4 KiB that nginx allows for headers."""
 
 VIEWS: Final[Mapping[str, Page]] = {
     "/": overview.show,
@@ -87,6 +87,8 @@ ACTIONS: Final[Mapping[str, Page]] = {
     "/acls/delete": security.delete_acl,
 }
 """The pages that change the cluster. A read-only console refuses them."""
+_INTERRUPTED: Final[Mapping[Page, str]] = {export.download: "download", records.tail: "tail", resend.progress: "resend"}
+"""What the end of a login interrupts on a page, besides its form."""
 
 
 class Console:
@@ -106,9 +108,9 @@ class Console:
             self._route("/{path:path}", _not_found, "GET"),
         ]
         pages = Starlette(routes=routes)
-        self._app = Guard(
-            pages if settings.token is None else RequireToken(pages, settings.token), settings.allowed_hosts
-        )
+        is_local_only = not (settings.mechanisms or settings.token or settings.allows_anonymous)
+        hosts = HostRules("console", settings.allowed_hosts, is_local_only=is_local_only)
+        self._app = Guard(pages if settings.token is None else RequireToken(pages, settings.token), hosts)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         await self._app(scope, receive, send)
@@ -121,16 +123,17 @@ class Console:
         return Route(path, partial(self._respond, page), methods=list(methods))
 
     async def _respond(self, page: Page, request: Request) -> Response:
-        session = await self._sessions.find(request.cookies.get(cookie_name(request, "session"), ""))
+        session = self._sessions.find(request.cookies.get(cookie_name(request, "session"), ""))
         visit = Visit(request, self._settings, self._sessions, session, self._clock.wall_ms())
         if visit.needs_login and page is not login.log_in:
-            return _to_login(visit)
+            await _discard_body(request)
+            return await _without_login(visit, page)
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 if visit.is_post:
                     await _accept_form(visit)
                 if page is not login.log_out:
-                    await self._sessions.verify(session, is_refresh=visit.is_refresh)
+                    await session.verify(VERIFY_SECONDS if visit.is_refresh else 0)
                     if not visit.needs_login:
                         visit.health = await session.health.read(is_refresh=visit.is_refresh)
                 with Doubts(visit.doubts.append).applied():
@@ -139,8 +142,8 @@ class Console:
             return Response(status_code=400)
         except EXPECTED as error:
             if isinstance(error, SaslAuthenticationFailed) and session.user is not None:  # revoked or expired
-                await self._sessions.end(session)
-                return _to_login(visit)
+                self._sessions.end(session)
+                return await _without_login(visit, page)
             problem = explain(error, are_brokers_reachable=bool(visit.health.reports) and not visit.health.unanswered)
             return visit.render("problem.html", problem.status, problem=problem)
 
@@ -148,12 +151,30 @@ class Console:
 async def _accept_form(visit: Visit) -> None:
     await visit.read_form(MAX_LOGIN_BYTES if visit.needs_login else MAX_FORM_BYTES)
     if not secrets.compare_digest(visit.form.get("csrf", "").encode(), visit.session.csrf_token.encode()):
-        raise Rejected("The form has expired. Reload it and try again.", 403)
+        visit.has_unsent_form = not visit.needs_login
+        raise Rejected(
+            "The form was not sent, because it was opened under a login that has ended, or before a restart.", 403
+        )
 
 
-def _to_login(visit: Visit) -> Response:
-    page = url(visit.path, **visit.request.query_params)
-    return visit.redirect(url("/login", next=None if visit.is_post or len(page) > MAX_NEXT_LENGTH else page))
+async def _discard_body(request: Request) -> None:
+    """If nginx is still sending a large form when the response ends, it shows 502 instead of the login page."""
+    size_bytes = 0
+    with suppress(ClientDisconnect, TimeoutError):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
+            async for chunk in request.stream():
+                size_bytes += len(chunk)
+                if size_bytes > MAX_FORM_BYTES:
+                    return
+
+
+async def _without_login(visit: Visit, page: Page) -> Response:
+    if page is login.log_out:
+        return await page(visit)
+    undone = "form" if visit.is_post else None
+    if page is records.show and "download" in visit.request.query_params:
+        undone = "download"
+    return login.ask_for_login(visit, _INTERRUPTED.get(page, undone))
 
 
 async def _read_only(visit: Visit) -> Response:

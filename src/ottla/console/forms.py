@@ -1,5 +1,10 @@
-"""Forms. GET shows what an action will do, and only a POST from that page performs it."""
+"""Forms. GET shows what an action will do, and only a POST from that page performs it.
 
+A doubt stops a form, which then offers the checkbox "Continue anyway". That checkbox confirms only the values that the
+warning was about. If the visitor is warned of a retention of one day and then types one hour, there is a new warning.
+"""
+
+import hmac
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, NamedTuple
@@ -30,6 +35,7 @@ class FormField(NamedTuple):
 
 
 ANYWAY: Final = FormField("anyway", "Continue anyway", "checkbox")
+_WARNED_OF: Final = FormField("warned_of", "", "hidden")
 _REJECTIONS: Final = (*EXPECTED, Doubt)
 
 
@@ -45,6 +51,7 @@ class Form(NamedTuple):
     """An action on `subject`. `back` is where Cancel leads, and a `warning` marks the action as destructive.
 
     A `note` is shown like a warning, but only informs. A `template` of its own may show further `details`.
+    An action that is no longer possible has no button.
     """
 
     title: str
@@ -55,13 +62,11 @@ class Form(NamedTuple):
     note: str = ""
     template: str = "form.html"
     details: Mapping[str, object] = {}
+    is_possible: bool = True
 
 
 async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Response]]) -> Response:
-    """Show the form, or submit it. After a failure it is shown again with the visitor's input.
-
-    A doubt stops the form as it stops a command, and the form then offers a checkbox to continue.
-    """
+    """Show the form, or submit it. After a failure it is shown again with the visitor's input."""
     if not visit.is_post:
         return visit.render(form.template, form=form, problem=None, errors={})
     try:
@@ -75,14 +80,32 @@ async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Resp
             return await submit()
     except _REJECTIONS as error:
         problem, errors = explain(error), error.errors if isinstance(error, InvalidFields) else {}
-        if isinstance(error, Doubt) or isinstance(error.__cause__, Doubt):
-            form = form._replace(fields=[*form.fields, ANYWAY])
+        if problem.is_doubt:
+            form = form._replace(fields=[*form.fields, ANYWAY, _WARNED_OF])
+            visit.form = {**visit.form, ANYWAY.name: "", _WARNED_OF.name: _fingerprint(visit)}
         return visit.render(form.template, problem.status, form=form, problem=problem, errors=errors)
 
 
+def is_confirmed(visit: Visit) -> bool:
+    """Return whether the visitor has confirmed a warning about exactly the values of this request."""
+    return bool(visit.form.get(ANYWAY.name)) and visit.form.get(_WARNED_OF.name) == _fingerprint(visit)
+
+
+def _fingerprint(visit: Visit) -> str:
+    """Stand for the page and its values. With the login's token as its key, it reveals no password."""
+    own_fields = (ANYWAY.name, _WARNED_OF.name)
+    values = sorted((name, value) for name, value in visit.form.items() if value and name not in own_fields)
+    text = repr((visit.path, sorted(visit.request.query_params.items()), values))
+    return hmac.new(visit.session.csrf_token.encode(), text.encode(), "sha256").hexdigest()
+
+
 def _stopping_at_doubts(visit: Visit) -> AbstractContextManager[None]:
+    if is_confirmed(visit):
+        return nullcontext()
     way_on = f"if that is meant, tick “{ANYWAY.label}”"
-    return nullcontext() if visit.form.get(ANYWAY.name) else Doubts(visit.doubts.append, way_on=way_on).applied()
+    if visit.form.get(ANYWAY.name):
+        way_on = f"you have confirmed other values; {way_on} again"
+    return Doubts(visit.doubts.append, way_on=way_on).applied()
 
 
 def encode_fields(visit: Visit, encoders: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:

@@ -1,6 +1,5 @@
 """Browser-facing defences for every response: Host and Origin checks, and a content security policy."""
 
-from collections.abc import Sequence
 from typing import Final
 
 from starlette.datastructures import Headers, MutableHeaders
@@ -23,9 +22,9 @@ HEADERS: Final = {
 class Guard:
     """ASGI middleware."""
 
-    def __init__(self, app: ASGIApp, allowed_hosts: Sequence[str]) -> None:
+    def __init__(self, app: ASGIApp, hosts: HostRules) -> None:
         self._app = app
-        self._hosts = HostRules("console", allowed_hosts)
+        self._hosts = hosts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from ottla import errors
 from ottla.client.admin.offset_reset import ResetRefused
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
-from ottla.inputs.doubts import Refusal
+from ottla.inputs.doubts import Doubt, Refusal
 from ottla.inputs.times import InvalidTime
 from ottla.protocol.primitives import EncodeError
 from ottla.search.errors import SearchError
@@ -31,7 +31,7 @@ EXPECTED: Final = (
     TimeoutError,
 )
 _MISSING: Final = (errors.UnknownTopicOrPartition, errors.GroupIdNotFound, errors.TransactionalIdNotFound)
-_TITLES: Final = {403: "Not allowed", 404: "Not found"}
+_TITLES: Final = {403: "Not allowed", 404: "Not found", 409: "Not done", 410: "No longer available"}
 
 
 class PageProblem(NamedTuple):
@@ -41,6 +41,7 @@ class PageProblem(NamedTuple):
     title: str
     detail: str
     advice: str = ""
+    is_doubt: bool = False
 
 
 def explain(error: Exception, *, are_brokers_reachable: bool = False) -> PageProblem:
@@ -49,6 +50,8 @@ def explain(error: Exception, *, are_brokers_reachable: bool = False) -> PagePro
         return PageProblem(
             503, "The cluster is not responding", "The request timed out; a change may still take effect."
         )
+    if isinstance(error, Doubt) or isinstance(error.__cause__, Doubt):
+        return PageProblem(400, "Likely mistake", str(error), is_doubt=True)
     if isinstance(error, RegistryError):
         return _explain_registry(error)
     if not isinstance(error, errors.KafkaError):

@@ -2,18 +2,21 @@
 
 Both phases may outlast a request, so they run in the background. An offset stays pending until its record has been
 acknowledged, refused or found missing, so that confirming twice or continuing after a failure sends nothing again.
+
+A job ends with its login, whether or not its page is open, because it checks the login itself as it goes. It is not
+cancelled then: it waits for the results of what it has sent, so that the log can say how far it has come.
 """
 
 import asyncio
 import logging
 import secrets
 from array import array
-from collections import defaultdict
-from collections.abc import Coroutine, Iterable
+from collections import OrderedDict, defaultdict
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.errors import RefusedWithBatch
@@ -24,6 +27,7 @@ from ottla.console.problems import EXPECTED, PageProblem, Rejected, explain
 from ottla.console.queries.browsing import RecordRow, Search, examine_all, row_of
 from ottla.console.queries.letters import Replayed
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError, MessageTooLarge, RecordListTooLarge
+from ottla.inputs.wording import count_text
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
 from ottla.search.decoding import Decoder, lacks_schema
@@ -41,6 +45,9 @@ MAX_JOBS: Final = 4
 CHUNK_RECORDS: Final = 1000
 PREVIEW_ROWS: Final = 20
 MAX_LISTED_REFUSALS: Final = 50
+MAX_KEPT_LINES: Final = 200
+CLOSE_SECONDS: Final = 30.0
+"""How long a job may take to stop. That is longer than `PRODUCER` waits for a record's result."""
 _REFUSALS: Final = (MessageTooLarge, RecordListTooLarge, InvalidRecord, CorruptMessage)
 """Errors that concern single records, and would only recur."""
 
@@ -67,6 +74,32 @@ class ResendPlan:
     warnings: tuple[str, ...] = ()
 
 
+class ResendLog:
+    """Logs when a job starts and stops sending. It keeps each job's last line for its user's next login."""
+
+    def __init__(self) -> None:
+        self._lines: OrderedDict[tuple[str | None, str], str] = OrderedDict()
+
+    def write(self, user: str | None, job_id: str, level: int, text: str) -> None:
+        _log.log(level, "%s %s", "a visitor" if user is None else f"the user {user!r}", text)
+        self._lines[user, job_id] = text
+        if len(self._lines) > MAX_KEPT_LINES:
+            self._lines.popitem(last=False)
+
+    def last_line(self, user: str | None, job_id: str) -> str | None:
+        return self._lines.get((user, job_id))
+
+
+class Resender(NamedTuple):
+    """The login for which jobs work. `allow_work` raises `KafkaError` once that login has ended."""
+
+    bootstrap: str
+    admin: Admin
+    user: str | None
+    allow_work: Callable[[], Awaitable[None]]
+    log: ResendLog
+
+
 class Resend:
     """One job and its progress.
 
@@ -78,7 +111,7 @@ class Resend:
         refusals: The first of the `refused` records, as partition, offset and reason.
     """
 
-    def __init__(self, bootstrap: str, admin: Admin, plan: ResendPlan, decoder: Decoder) -> None:
+    def __init__(self, login: Resender, plan: ResendPlan, decoder: Decoder) -> None:
         self.id = secrets.token_urlsafe(12)
         self.plan = plan
         self.phase = Phase.SEARCHING
@@ -89,8 +122,8 @@ class Resend:
         self.examined = self.matches = self.without_schema = self.sent = self.missing = self.refused = 0
         self.finished_letters = self.receipts = 0
         self.refusals: list[tuple[int, int, str]] = []
-        self._bootstrap = bootstrap
-        self._admin = admin
+        self._login = login
+        self._admin = login.admin
         self._pending: defaultdict[TopicPartition, array[int]] = defaultdict(lambda: array("q"))
         self._stops = False
         self._takes_keyless = False
@@ -108,6 +141,10 @@ class Resend:
         """Start or continue sending. In any other phase, this does nothing."""
         if self.phase in (Phase.READY, Phase.STOPPED):
             self.phase, self.problem, self._stops = Phase.SENDING, None, False
+            text = (
+                f"began to resend {count_text(self.left, 'record')} from {self.plan.source.name} to {self.plan.target}"
+            )
+            self._login.log.write(self._login.user, self.id, logging.INFO, text)  # the process may be killed meanwhile
             self._start(self._send_all(), Phase.STOPPED)
 
     def stop(self) -> None:
@@ -119,6 +156,8 @@ class Resend:
         await asyncio.wait([self._task], timeout=seconds)
 
     async def close(self) -> None:
+        """Call this once the login has ended, which stops the job."""
+        await self.wait(CLOSE_SECONDS)
         self._task.cancel()
         await asyncio.wait([self._task])
 
@@ -139,12 +178,18 @@ class Resend:
         self._task.add_done_callback(finish)
 
     def _log_result(self) -> None:
-        _log.log(
-            logging.INFO if self.sent == self.matches and not self.unexamined else logging.WARNING,
-            "resent %d of %d records from %s to %s; %d were refused and %d no longer exist%s",
-            *(self.sent, self.matches, self.plan.source.name, self.plan.target, self.refused, self.missing),
-            f"; {self.unexamined}" if self.unexamined else "",
-        )
+        parts = [
+            f"resent {self.sent} of {self.matches} records from {self.plan.source.name} to {self.plan.target}",
+            f"{self.refused} were refused and {self.missing} no longer exist",
+        ]
+        if self.unexamined:
+            parts.append(str(self.unexamined))
+        if unsent := [f"{partition}@{offsets[0]}" for partition, offsets in self._pending.items() if offsets]:
+            parts.append(f"the unsent matches begin at {', '.join(unsent)}")
+        if self.problem is not None:
+            parts.append(f"the reason: {self.problem.detail}")
+        level = logging.INFO if self.sent == self.matches and not self.unexamined else logging.WARNING
+        self._login.log.write(self._login.user, self.id, level, "; ".join(parts))
 
     async def _find(self, decoder: Decoder) -> None:
         search = replace(self.plan.search, isolation=IsolationLevel.READ_COMMITTED)
@@ -153,6 +198,7 @@ class Resend:
         async for run, record, fields in records:
             if self._stops:
                 return
+            await self._login.allow_work()
             self.examined += 1
             replayed.add(run.partition, record, is_match=fields is not None)
             if fields is None:
@@ -171,7 +217,8 @@ class Resend:
         source = self.plan.source
         if (await self._admin.describe_topic(source.name)).topic_id != source.topic_id:
             raise Rejected(f"{source.name} was deleted and created again since the preview.")
-        async with Producer(self._bootstrap, settings=PRODUCER, cluster=self._admin.cluster.settings) as producer:
+        settings = self._admin.cluster.settings
+        async with Producer(self._login.bootstrap, settings=PRODUCER, cluster=settings) as producer:
             for partition, offsets in self._pending.items():
                 while offsets:
                     if self._stops:
@@ -189,6 +236,7 @@ class Resend:
             log = (await log_ranges(self._admin, [partition], IsolationLevel.READ_UNCOMMITTED))[partition]
             wanted = range(max(chunk[0], log.start), min(chunk[-1] + 1, log.stop))
             async for run in read_ranges(self._admin.cluster, {partition: wanted}):
+                await self._login.allow_work()
                 for record in run.records:
                     if record.offset in unsettled:
                         try:
@@ -244,9 +292,8 @@ class Resend:
 class Resends:
     """The jobs of one login."""
 
-    def __init__(self, bootstrap: str, admin: Admin) -> None:
-        self._bootstrap = bootstrap
-        self._admin = admin
+    def __init__(self, login: Resender) -> None:
+        self._login = login
         self._jobs: dict[str, Resend] = {}
 
     def start(self, plan: ResendPlan, decoder: Decoder) -> Resend:
@@ -256,15 +303,19 @@ class Resends:
             if not idle:
                 raise Rejected(f"{MAX_JOBS} resends are running. Wait for one of them.", 429)
             del self._jobs[min(idle, key=lambda job: job.phase is Phase.STOPPED).id]
-        job = Resend(self._bootstrap, self._admin, plan, decoder)
+        job = Resend(self._login, plan, decoder)
         self._jobs[job.id] = job
         return job
 
     def find(self, job_id: str) -> Resend:
         """Raises `Rejected`."""
-        if job_id not in self._jobs:
-            raise Rejected("This resend is no longer known. If it was started, the console's log has its result.", 404)
-        return self._jobs[job_id]
+        if job_id in self._jobs:
+            return self._jobs[job_id]
+        if line := self._login.log.last_line(self._login.user, job_id):
+            raise Rejected(f"This resend cannot be continued. You {line}.", 410)
+        raise Rejected(
+            "This resend is no longer known, and sends nothing more. If it was started, see the console's log.", 404
+        )
 
     async def close(self) -> None:
         for job in list(self._jobs.values()):

@@ -50,6 +50,7 @@ class ConsoleSettings:
         listeners: Where logins are tried, in this order. By default only at `bootstrap`.
         registry: The schema registry, if there is one.
         token: What each visitor must present, if `cluster` or `registry` has a login that all visitors share.
+        allows_anonymous: Serve what a proxy forwards, even without a login or a token.
     """
 
     bootstrap: str
@@ -61,3 +62,4 @@ class ConsoleSettings:
     listeners: Sequence[LoginListener] = ()
     registry: RegistryTarget | None = None
     token: str | None = field(default=None, repr=False)
+    allows_anonymous: bool = False

@@ -12,7 +12,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from ottla._version import __version__
 from ottla.client.admin.health import ClusterHealth
-from ottla.client.admin.unread import certainly_missed
+from ottla.client.admin.unread import certainly_missed, describe_partial_count
 from ottla.client.registry.client import RegistryClient
 from ottla.console import formats
 from ottla.console.problems import Rejected
@@ -68,6 +68,7 @@ _TEMPLATES.filters.update(
     schema_format=schema_format,
     findings=findings_in,
     certainly_missed=certainly_missed,
+    partial_count=describe_partial_count,
 )
 
 
@@ -91,6 +92,8 @@ class Visit:
         self.form: Mapping[str, str] = {}
         self.doubts: list[str] = []
         """The likely mistakes in this request, which the page shows."""
+        self.has_unsent_form = False
+        """Whether a form has just been turned away for its login. The browser then keeps what was typed."""
         self.health = ClusterHealth()
         """What the brokers have told this visitor. It stays empty until the visitor's login has been checked."""
 
@@ -154,18 +157,22 @@ class Visit:
 
     def render(self, template: str, status: int = 200, **values: object) -> Response:
         """Render a template, with the notice of the preceding action if there is one."""
-        notice = "" if self.is_refresh else unquote(self.request.cookies.get(cookie_name(self.request, "notice"), ""))
-        page = _TEMPLATES.get_template(template).render(values, visit=self, url=self.href, notice=notice)
+        cookies = {} if self.is_refresh else self.request.cookies
+        notices = {name: unquote(cookies.get(cookie_name(self.request, name), "")) for name in ("notice", "warning")}
+        page = _TEMPLATES.get_template(template).render(values, visit=self, url=self.href, **notices)
         response = HTMLResponse(page, status)
-        if notice:
-            self.set_cookie(response, "notice", "")
+        for name, text in notices.items():
+            if text:
+                self.set_cookie(response, name, "")
         return response
 
-    def redirect(self, target: str, notice: str = "") -> Response:
-        """Continue at another page, which shows `notice` and this request's doubts once."""
+    def redirect(self, target: str, notice: str = "", *, warning: str = "") -> Response:
+        """Continue at another page, which shows `notice`, this request's doubts and `warning` once."""
         response = RedirectResponse(self.relative(target), 303)
-        if notice := " ".join([notice, *(f"Likely mistake: {doubt}." for doubt in self.doubts)]).strip():
-            self.set_cookie(response, "notice", quote(notice[:MAX_NOTICE], safe=""))
+        notice = " ".join([notice, *(f"Likely mistake: {doubt}." for doubt in self.doubts)]).strip()
+        for name, text in (("notice", notice), ("warning", warning)):
+            if text:
+                self.set_cookie(response, name, quote(text[:MAX_NOTICE], safe=""))
         return response
 
     def set_cookie(self, response: Response, purpose: str, value: str, path: str | None = "/") -> None:

@@ -100,6 +100,7 @@ class Registry:
         topic: Where the schemas are stored.
         listeners: Where callers' credentials and permissions are checked; see `Logins`.
         allowed_hosts: Accepted Host names besides localhost and IP addresses.
+        allows_anonymous: Serve what a proxy forwards, even without a login.
     """
 
     def __init__(
@@ -108,11 +109,14 @@ class Registry:
         listeners: Sequence[LoginListener] = (),
         allowed_hosts: Sequence[str] = (),
         clock: Clock | None = None,
+        *,
+        allows_anonymous: bool = False,
     ) -> None:
         self.store = RegistryStore(topic)
         self._analyst = Analyst()
         self._logins = Logins(listeners, clock or SystemClock())
-        self._hosts = HostRules("registry", allowed_hosts)
+        has_logins = any(listener.mechanisms for listener in listeners)
+        self._hosts = HostRules("registry", allowed_hosts, is_local_only=not (has_logins or allows_anonymous))
         in_context = {f"/contexts/{{context}}{path}": handlers for path, handlers in ROUTES.items()}
         in_context["/contexts/{context}"] = {**ROUTES[""], "DELETE": settings.delete_context}
         paths = {**ROUTES, **in_context, "{path:path}": {}}

@@ -26,7 +26,12 @@ async def _serve(listener: socket.socket, link: BrokerLink) -> None:
         return
     listeners = [login_listener(one, CLIENT_DEFAULTS, partial(link.call, "certificate")) for one in target.listeners]
     is_open = not (target.has_acls or listeners[0].mechanisms)
-    registry = Registry(_topic(target, listeners[0], link), () if is_open else listeners, target.allowed_hosts)
+    registry = Registry(
+        _topic(target, listeners[0], link),
+        () if is_open else listeners,
+        target.allowed_hosts,
+        allows_anonymous=target.allows_anonymous,
+    )
     await registry.serve(listener, context)
 
 

@@ -1,17 +1,26 @@
-"""Host and Origin checks, which keep other sites from using a visitor's browser to reach a private service."""
+"""Host and Origin checks, which keep other sites from using a visitor's browser to reach a private service.
+
+A service without logins relies on its loopback address to keep other hosts out. A proxy on the same machine undoes
+that, so such a service also refuses the requests that a proxy has marked as forwarded.
+"""
 
 from collections.abc import Sequence
+from typing import Final
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
 
 from ottla.system.addresses import is_ip_address
 
+_PROXY_HEADERS: Final = ("forwarded", "x-forwarded-for")
+
 
 class HostRules:
     """Accepts localhost, IP addresses and `allowed_hosts`. `service` is the command that runs the service alone."""
 
-    def __init__(self, service: str, allowed_hosts: Sequence[str]) -> None:
+    def __init__(self, service: str, allowed_hosts: Sequence[str], *, is_local_only: bool) -> None:
+        self._service = service
+        self._is_local_only = is_local_only
         self._flags = (
             f"`ottla serve --{service}-allow-host` or `ottla {service} --allow-host`, "
             f"or add it to the broker's ottla.{service}.allow.hosts"
@@ -20,6 +29,13 @@ class HostRules:
 
     def refusal(self, method: str, headers: Headers) -> str | None:
         """Return why a request is refused, or None."""
+        if self._is_local_only and any(name in headers for name in _PROXY_HEADERS):
+            service = self._service
+            return (
+                f"This {service} has no login, so it serves only its own machine, and a proxy has forwarded this "
+                f"request. Turn logins on, or admit everyone with `ottla serve --{service}-allow-anonymous` "
+                f"(ottla.{service}.allow.anonymous) or `ottla {service} --allow-anonymous`."
+            )
         host, origin = headers.get("host", ""), headers.get("origin")
         name = _host_name(f"//{host}")
         if name != "localhost" and name not in self._names and not is_ip_address(name):  # DNS rebinding needs a name

@@ -35,6 +35,7 @@ class ConsoleTarget(NamedTuple):
     is_read_only: bool
     allowed_hosts: Sequence[str]
     registry_url: str | None
+    allows_anonymous: bool
 
 
 class OwnRegistry(NamedTuple):
@@ -44,6 +45,7 @@ class OwnRegistry(NamedTuple):
     has_acls: bool
     allowed_hosts: Sequence[str]
     client: Mapping[str, str] | None
+    allows_anonymous: bool
 
 
 class BrokerUnavailable(Exception):

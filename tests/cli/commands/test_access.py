@@ -11,6 +11,7 @@ import pytest
 
 from ottla.cli.main import main
 from ottla.testing.cluster import broker_in_thread
+from tests.cli.harness import Ottla
 from tests.support.acls import AS_SUPER_USER, AUTHORIZER
 
 
@@ -103,6 +104,23 @@ def test_a_password_is_stored_without_its_line_end(ottla, running, encoding):
     assert ottla("users list --json") == [{"user": "ann", "mechanism": "SCRAM-SHA-512", "iterations": 8192}]
     assert "nobody" in ottla("users delete nobody ann", 1)
     assert ottla("users list --json") == []
+
+
+@pytest.mark.ottla(secure=True)
+def test_deleting_ones_own_user_is_a_likely_mistake(ottla_broker, capsys, monkeypatch):
+    config = ottla_broker.client_config()
+    own, login = config["sasl.username"], [f"-X{name}={value}" for name, value in config.items()]
+    unused = "SCRAM-SHA-256" if config["sasl.mechanism"] == "SCRAM-SHA-512" else "SCRAM-SHA-512"
+
+    def run(*words):
+        return Ottla(capsys, monkeypatch)("users", *words, *login, "-b", ottla_broker.address, stdin=b"new")
+
+    run("set", "ann")
+    stopped = run("delete", "ann", own)
+    assert (stopped.code, "lock yourself out" in stopped.err, "ann" in run("list").out) == (1, True, True)
+    run("set", own, "-m", unused)
+    assert run("delete", own, "-m", unused).err == ""
+    assert run("delete", own, "--force").code == 0
 
 
 def test_quotas_are_set_and_unset(ottla):

@@ -252,8 +252,8 @@ def test_the_environment_confirms_the_slips_of_a_whole_script(ottla, monkeypatch
 def test_what_is_meant_passes_without_a_warning(ottla):
     for command, stdin in (
         ("topics trim orders --before @2020-01-01", ""),
-        ("topics alter orders -c retention.ms=600000 -c retention.bytes=-1", ""),
-        ("topics alter orders -c retention.ms=90000", ""),
+        ("topics alter orders -c retention.ms=900000 -c retention.bytes=-1", ""),
+        ("topics create short-lived -c retention.ms=90000", ""),
         ("topics create sales 2026 --partitions 2", ""),
         ("topics delete sales 2026", ""),
         ("consume orders --from @1000-01-01 --until @3000-12-31", ""),

@@ -10,7 +10,7 @@ from ottla.client import ProducerSettings, TopicPartition, sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.health import ClusterHealth
 from tests.cli.harness import Ottla
-from tests.console.support import submit, text_of, visiting
+from tests.console.support import confirm, submit, text_of, visiting
 
 REQUIRED = "ottla.required.groups"
 CAP = "ottla.log.max.total.bytes"
@@ -31,7 +31,7 @@ HARMFUL = [
     ("topics trim t --before 4 --partition 0", "up to 1 record of t that the required group 'g' has not read"),
     ("groups delete plain g", REPEATED),
     ("groups forget g", REPEATED),
-    ("configs set topic t retention.bytes=1100000", "up to 7 records of t that the required group 'g' has not read"),
+    ("configs set topic t retention.bytes=1100000", "the required group 'g' has not read 7 of them"),
 ]
 
 
@@ -141,7 +141,7 @@ def test_a_dry_run_shows_the_change_and_then_stops_like_the_real_command(ottla, 
 def test_deleting_a_queues_offsets_stops_at_waiting_jobs(ottla, admin, command):
     admin.share_groups.alter_offsets("queue", {FIRST: 1})
     result = ottla(command)
-    assert (result.code, "11 waiting jobs of t may never run" in result.err) == (1, True)
+    assert (result.code, "up to 11 waiting jobs of t may never run" in result.err) == (1, True)
     admin.share_groups.alter_offsets("queue", {FIRST: 10})
     assert "2 waiting jobs of t may never run" in ottla(command).err  # in the partition without a position
     admin.share_groups.alter_offsets("queue", {TopicPartition("t", 1): 2})
@@ -192,9 +192,10 @@ def test_the_broker_understands_brackets_and_limits_a_new_topics_list(ottla, adm
 
 @pytest.fixture
 def press(ottla_broker):
-    async def send(path, **fields):
+    async def send(path, is_meant=False, **fields):
         async with visiting(ottla_broker.address) as client:
-            return await submit(client, path, **fields)
+            page = await submit(client, path, **fields)
+            return await confirm(client, page) if is_meant else page
 
     return lambda path, **fields: asyncio.run(send(path, **fields))
 
@@ -213,11 +214,11 @@ def test_a_form_stops_at_the_same_doubts(ottla, press, admin, path, fields, harm
     before = state(ottla)
     stopped = press(path, **fields)
     assert (stopped.status_code, harm in text_of(stopped.text), state(ottla)) == (400, True, before)
-    assert press(path, **fields, anyway="on").history  # only a form that has made its change redirects
+    assert press(path, **fields, is_meant=True).history  # only a form that has made its change redirects
 
 
 def test_a_form_refuses_a_setting_with_two_values_even_if_confirmed(press):
-    refused = press("/topics-create", name="u", settings=f"{REQUIRED}=a\n{REQUIRED}=b", anyway="on")
+    refused = press("/topics-create", name="u", settings=f"{REQUIRED}=a\n{REQUIRED}=b", is_meant=True)
     assert (refused.status_code, "is given twice" in text_of(refused.text)) == (400, True)
 
 

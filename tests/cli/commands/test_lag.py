@@ -1,8 +1,8 @@
 """A group's topic has all its partitions, and a lag is shown with its known causes."""
 
-import asyncio
 import json
 import shlex
+from functools import partial
 
 import pytest
 
@@ -124,25 +124,50 @@ def test_an_open_transaction_is_named_with_the_command_that_aborts_it(ottla_brok
         assert admin.transactions.describe(name).state != "Ongoing"
 
 
+@pytest.mark.parametrize(("outcome", "lag"), [("commit", 1), ("abort", 4)])
+def test_a_lag_of_markers_and_aborted_records_is_not_blamed_on_the_members(ottla_broker, ottla, admin, outcome, lag):
+    with sync.Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="writer")) as producer:
+        producer.begin_transaction()
+        for _ in range(3):
+            producer.send_and_wait("t", "v" * 600_000, partition=0)
+        getattr(producer, f"{outcome}_transaction")()
+    admin.groups.commit("g", {PARTITIONS[0]: 5 - lag, PARTITIONS[1]: 2, PARTITIONS[2]: 3})
+    result = ottla("groups describe g")
+    assert f"lag {lag}\n" in result.out
+    assert result.err == "group 'g': only transaction markers and aborted records remain in t-0\n"
+
+    ottla_broker.clear_requests()
+    assert (ottla("groups list --lag").code, ottla_broker.requests("Fetch")) == (0, [])
+    with ottla_broker.faults.error("Fetch", "TOPIC_AUTHORIZATION_FAILED", times=None):
+        assert list(causes(ottla)) == ["no_members"]
+    admin.groups.commit("g", {PARTITIONS[0]: 0})
+    assert list(causes(ottla)) == ["no_members"]
+
+
+OLD = "'old' (client 'c' at h)"
+
+
 @pytest.mark.parametrize(
-    ("state", "assignment", "texts"),
+    ("state", "assignment", "text"),
     [
-        ("Stable", PARTITIONS, []),
-        ("Stable", PARTITIONS[:1], ["no member reads t-1, t-2"]),
-        ("Stable", None, []),
-        ("PreparingRebalance", [], ["the group is rebalancing"]),
-        ("Reconciling", PARTITIONS[:1], ["the group is rebalancing"]),
+        ("Stable", PARTITIONS, None),
+        ("Stable", PARTITIONS[:1], "no member reads t-1, t-2"),
+        ("Stable", None, None),
+        ("PreparingRebalance", PARTITIONS, f"have joined again: {OLD};"),
+        ("PreparingRebalance", [], f"have joined again: {OLD}, 'new'"),
+        ("CompletingRebalance", [], "waits for its leading member"),
+        ("Reconciling", PARTITIONS[:1], f"waits for {OLD} to take the new assignment"),
     ],
 )
-def test_the_members_explain_a_lag(monkeypatch, state, assignment, texts):
-    async def no_transactions(*_):
-        return []
-
-    monkeypatch.setattr("ottla.client.admin.lag_causes._find_open_transactions", no_transactions)
-    member = MemberDescription(member_id="m", instance_id=None, client_id="c", client_host="h", assignment=assignment)
+def test_the_members_explain_a_lag(admin, state, assignment, text):
+    member = partial(MemberDescription, instance_id=None, client_id="c", client_host="/h")
+    members = [
+        member(member_id="old", assignment=assignment, member_epoch=1),
+        member(member_id="new", assignment=[], member_epoch=2),
+    ]
     group = GroupDescription(
-        group_id="g", group_type="classic", state=state, protocol_type="consumer", assignor="range", members=[member]
+        group_id="g", group_type="", state=state, protocol_type="", assignor="", members=members, assignment_epoch=2
     )
-    rows = [PartitionLag(partition, 0, 0, 5, 5) for partition in PARTITIONS]
-    found = asyncio.run(find_causes(None, group, rows, ClusterHealth(), 0))
-    assert [cause.text for cause in found] == texts
+    rows = [PartitionLag(partition, 0, 0, 1, 1) for partition in PARTITIONS]
+    found = admin.call(lambda it: find_causes(it, group, rows, ClusterHealth(), 0))
+    assert [text in cause.text for cause in found] == ([True] if text else [])

@@ -45,6 +45,7 @@ def create(broker, name, settings, ages_in_days):
         ("ottla.required.groups=a", [3], f"configs set topic t retention.ms={DAY_MS}", False),
         ("", [0, 0], "configs set topic t retention.bytes=1100000", True),
         ("", [0], "configs set topic t retention.bytes=1100000", False),
+        ("ottla.required.groups=a", [0, 0], "configs set broker default log.retention.bytes=1100000", False),
         ("", [0], "configs set topic t cleanup.policy=compact", True),
         ("cleanup.policy=compact", [9], "configs unset topic t cleanup.policy", True),
         ("cleanup.policy=compact", [3], "configs unset topic t cleanup.policy", False),
@@ -73,7 +74,25 @@ def test_a_change_counts_the_records_and_what_each_group_has_not_read(ottla_brok
     shorter = ottla(f"configs set topic t retention.ms={DAY_MS}").err
     assert "up to 3 records of t (group 'behind' has not read 2 of them)" in shorter
     smaller = ottla("configs set topic t retention.bytes=1300000").err
-    assert "up to 2 records of t (group 'behind' has not read 1 of them)" in smaller
+    assert "up to 4 records of t (group 'behind' has not read 3 of them, group 'ahead' has not read 1 of" in smaller
+    assert "only the oldest 1,100," in smaller
+
+
+def test_a_change_names_every_group_and_counts_what_expires_in_ten_minutes(ottla_broker, ottla):
+    create(ottla_broker, "t", "", [0])
+    with sync.Admin(ottla_broker.address) as admin:
+        for number in range(7):
+            admin.groups.commit(f"g{number}", {TopicPartition("t", 0): 0})
+    assert ottla("configs set topic t retention.ms=900000").err == ""
+    assert ottla("configs set topic t retention.ms=120000").err.count("has not read 1 of them") == 7
+
+
+def test_a_record_from_the_future_does_not_keep_a_log(ottla_broker, ottla):
+    ottla_broker.produce("t", "v", timestamp_ms=days_ago(0) + 3_000_000)
+    assert "deletes up to 1 record" in ottla("configs set topic t retention.ms=60000").err
+    ottla("configs set topic t retention.ms=60000 --force")
+    ottla_broker.advance(500)
+    assert ottla_broker.records("t") == []
 
 
 @pytest.mark.parametrize(("value", "age_in_days", "expires"), [("", 9, True), ("", 3, False), ("b", 9, False)])
@@ -87,7 +106,7 @@ def test_unsetting_a_broker_default_stops_for_the_topics_that_followed_it(ottla_
     assert ottla("configs set broker default log.retention.ms=-1").err == ""
     create(ottla_broker, "old", "", [9])
     create(ottla_broker, "recent", "", [3])
-    assert "up to 1 record of old (--force" in ottla("configs unset broker default log.retention.ms").err
+    assert "up to 1 record of old; the count" in ottla("configs unset broker default log.retention.ms").err
 
 
 @pytest.mark.parametrize(

@@ -88,7 +88,7 @@ def test_each_required_group_is_shown_with_its_unread_records(ottla, page, admin
     (topic,) = json.loads(ottla("topics describe jobs --json").out)
     assert topic["required_groups"][1] == {"group": "<typo>", "unread": 12, "has_offsets": False, "error": None}
     assert rows(page("/topics/jobs/consumers"))[:2] == [["g", "9"], ["<typo> no offsets yet", "12"]]
-    assert rows(page("/topics/jobs/empty")) == [["<typo>", "12"], ["g", "9"]]
+    assert rows(page("/topics/jobs/empty")) == [["<typo>", "up to 12"], ["g", "up to 9"]]
 
 
 def test_describing_a_required_group_that_never_ran_names_its_topics(ottla, admin):
@@ -133,6 +133,29 @@ def test_missed_records_stand_beside_every_lag(ottla, page, admin):
     for path in ("/", "/groups", "/topics/jobs/consumers"):
         assert "0 7 missed" in text_of(page(path).text), path
     assert "no problems" not in page("/").text
+
+
+@pytest.mark.parametrize("is_queue", [False, True])
+def test_missed_is_partial_if_records_were_deleted_where_the_group_has_no_position(ottla, page, admin, is_queue):
+    (admin.share_groups.alter_offsets if is_queue else admin.groups.commit)("a", {JOBS: 4})
+    admin.delete_records({JOBS: 10})
+    assert listed(ottla)["missed"] == "6"
+    admin.delete_records({TopicPartition("jobs", 1): 2})
+    result = ottla("groups describe a")
+    assert ("missed 6 (partial)" in result.out, listed(ottla)["missed"]) == (True, "6 (partial)")
+    assert json.loads(ottla("groups describe a --json").out)[0]["deleted_before_start"] == 2
+    for shown in result.err, page("/groups/offsets?id=a").text:
+        assert "is partial: it leaves out up to 2 records" in shown
+    for path in ("/", "/groups", "/topics/jobs/consumers"):
+        assert "6 missed (partial)" in page(path).text, path
+
+
+def test_all_views_count_the_jobs_in_a_partition_that_was_added_to_a_queues_topic(ottla, page, admin):
+    admin.share_groups.alter_offsets("a", {JOBS: 10})
+    assert "  lag 2\n" in ottla("groups describe a").out
+    assert (json.loads(ottla("groups describe a --json").out)[0]["lag"], listed(ottla)["lag"]) == (2, "2")
+    assert rows(page("/groups"))[0][-1] == "2"
+    assert "Waiting jobs2" in text_of(page("/groups/offsets?id=a").text)
 
 
 def test_all_views_count_a_partition_that_was_added_to_a_required_groups_topic(ottla_broker, ottla, page, admin):

@@ -122,7 +122,7 @@ def test_group_lag_members_reset_and_deletion(page, console, admin, producer, to
         submit(page, "Preview")
         expect(page.get_by_role("alert")).to_contain_text("stop them first")
     submit(page, "Preview", {"Move": "end"})
-    expect(column(page, 5)).to_have_text(["skips 9"])
+    expect(column(page, 5)).to_have_text(["skips up to 9"])
     expect(page.locator("#injected")).to_have_count(0)
     assert admin.call(lambda it: it.groups.committed(group))[partition].offset == 1
     producer.send(topic, b"after the preview")

@@ -39,7 +39,7 @@ def test_a_reset_covers_the_partitions_without_a_commit(page, console, admin, pr
         expect(page.get_by_role("alert")).to_be_visible()
         expect(page.get_by_label("Topic", exact=True)).to_have_value(names)
     submit(page, "Preview", {"Move": "end", "Topic": "", "Partition": "1"})
-    expect(column(page, 5)).to_have_text(["first commit skips 2"])
+    expect(column(page, 5)).to_have_text(["first commit skips up to 2"])
     submit(page, "Preview", {"Move": "back", "Value": "1", "Partition": ""})
     expect(page.get_by_role("alert")).to_contain_text(f"no offset in {wide}-1, {wide}-2")
     submit(page, "Preview", {"Move": "start"})
@@ -58,7 +58,7 @@ def test_a_required_group_that_never_ran_is_reset_from_its_page(page, console, a
         with page.expect_navigation():
             page.get_by_label("It is a queue").check()
     submit(page, "Preview", {"Move": "end"})
-    expect(main(page)).to_contain_text("discards 2 waiting jobs" if is_queue else "skips 2 unread records")
+    expect(main(page)).to_contain_text("discards up to 2 waiting jobs" if is_queue else "skips up to 2 unread")
     submit(page, "Apply these offsets")
     assert [one.committed for one in admin.groups.lag(topic)] == [2]
     assert (admin.groups.describe([topic])[topic].group_type == "share") == is_queue
@@ -74,9 +74,9 @@ def test_a_queues_pages_count_only_the_jobs_that_wait(page, console, admin, prod
             jobs += consumer.next_batch(1000)
         consumer.accept(*jobs[3:])
     page.goto(f"{console.url}/groups/reset?id={topic}&to=end")
-    expect(main(page)).to_contain_text("This discards 3 waiting jobs.")
+    expect(main(page)).to_contain_text("This discards up to 3 waiting jobs.")
     follow(page, "Delete offsets")
-    expect(main(page)).to_contain_text(f"The queue has 3 waiting jobs in {topic}.")
+    expect(main(page)).to_contain_text(f"The queue has up to 3 waiting jobs in {topic}.")
     submit(page, "Delete offsets")
     expect(page.get_by_role("alert")).to_contain_text("may never run")
 
@@ -96,22 +96,62 @@ def test_an_open_transaction_is_found_from_the_lag_and_aborted_on_a_phone(page, 
         expect(page.locator(".cause").last).to_contain_text(f"The transaction '{name}' has been open for")
         follow(page, "Abort the transaction")
         expect(main(page)).to_contain_text(f"and writes to {topic}-0.")
+        form = page.url
         submit(page, "Abort transaction")
         expect(page.get_by_role("status")).to_contain_text("Aborted the transaction")
+        expect(page.locator(".cause")).to_have_text(
+            f"Only transaction markers and aborted records remain in {topic}-0."
+        )
+        page.goto(form)
+        expect(page.get_by_role("button", name="Abort transaction")).to_have_count(0)
+        follow(page, "Back")
+        expect(page.locator("h1")).to_have_text(topic)
+
+
+def test_the_list_of_groups_shows_the_lag_on_a_phone(page, console, admin, producer, topic):
+    wide = f"{topic}-wide"
+    admin.create_topic(wide, partitions=2)
+    fill(producer, wide, [3, 1])
+    admin.groups.commit(topic, {TopicPartition(wide, 0): 0})
+    admin.delete_records({TopicPartition(wide, 0): 2, TopicPartition(wide, 1): 1})
+    page.set_viewport_size({"width": 390, "height": 1200})
+    for path in (f"/groups?q={topic}", f"/topics/{wide}/consumers"):
+        page.goto(console.url + path)
+        expect(column(page, 5)).to_have_text("partial 1 2 missed (partial)")
+        expect(column(page, 5)).to_be_in_viewport(ratio=1)
+
+
+def test_a_preview_of_a_reset_holds_only_for_its_values_and_the_groups_position(page, console, admin, producer, topic):
+    fill(producer, topic, [3])
+    admin.groups.commit(topic, {TopicPartition(topic, 0): 0})
+    page.goto(f"{console.url}/groups/reset?id={topic}&to=start")
+    page.get_by_label("Move").select_option("end")
+    expect(page.get_by_role("button", name="Apply these offsets")).to_be_disabled()
+    submit(page, "Preview")
+    fill(producer, topic, [3])
+    admin.groups.commit(topic, {TopicPartition(topic, 0): 5})
+    submit(page, "Apply these offsets")
+    expect(page.get_by_role("alert")).to_contain_text("The group has moved since the preview")
+    expect(page.locator("td")).to_have_text([topic, "0", "5", "6", "skips up to 1"])
+    submit(page, "Apply these offsets")
+    assert [row.committed for row in admin.groups.lag(topic)] == [6]
 
 
 @pytest.mark.parametrize(
-    ("setting", "value", "default", "loss"),
-    [("retention.ms", DAY_MS, "604800000", 40), ("retention.bytes", 1_100_000, "-1", 4)],
+    ("setting", "value", "default"),
+    [("retention.ms", DAY_MS, "604800000"), ("retention.bytes", 1_100_000, "-1")],
 )
-def test_a_lower_limit_counts_its_loss_first(page, console, admin, producer, topic, setting, value, default, loss):
+def test_a_lower_limit_counts_its_loss_first(page, console, admin, producer, topic, setting, value, default):
     fill(producer, topic, [40], timestamp_ms=int(time.time() * 1000) - 2 * DAY_MS)
     admin.groups.commit(topic, {TopicPartition(topic, 0): 3})
     page.goto(f"{console.url}/topics/{topic}/settings/{setting}")
     expect(main(page)).to_contain_text(f"The default is {default}.")
     submit(page, "Change setting", {setting: str(value)})
-    counts = f"up to {loss} records of {topic} (group '{topic}' has not read {loss - 3} of them)"
+    counts = f"up to 40 records of {topic} (group '{topic}' has not read 37 of them)"
     expect(page.get_by_role("alert")).to_contain_text(counts)
+    submit(page, "Change setting", {setting: str(value + 1), "Continue anyway": True})
+    expect(page.get_by_role("alert")).to_contain_text("you have confirmed other values")
+    expect(page.get_by_label("Continue anyway")).not_to_be_checked()
     submit(page, "Change setting", {"Continue anyway": True})
     expect(page.get_by_role("status")).to_have_text(f"Saved {setting}.")
 
@@ -126,8 +166,8 @@ def test_deleting_a_topic_counts_its_records_and_a_compacted_one_cannot_be_empti
     page.goto(f"{console.url}/topics/{table}")
     expect(page.get_by_role("link", name="Empty topic")).to_have_count(0)
     follow(page, "Delete topic")
-    expect(main(page)).to_contain_text("This deletes 5 records")
-    expect(row(page, topic)).to_have_text(f"{topic} 4")
+    expect(main(page)).to_contain_text("This deletes up to 5 records")
+    expect(row(page, topic)).to_have_text(f"{topic} up to 4")
 
 
 def test_dead_letters_show_what_is_finished_and_whether_the_original_is_left(page, console, admin, producer, topic):

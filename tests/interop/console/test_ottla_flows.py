@@ -30,7 +30,7 @@ def test_logins_acls_and_failed_requests(page, tmp_path):
         submit(page, "Log in", {"User name": "admin", "Password": "wrong"})
         expect(page.get_by_role("alert")).to_contain_text("Login failed")
         submit(page, "Log in", {"Password": "secret"})
-        submit(page, "Save user", {"User name": "ann", "Password": "hidden-password"})
+        submit(page, "Create user", {"User name": "ann", "Password": "hidden-password"})
         page.goto(f"{server.url}/acls/create")
         submit(page, "Create ACL", {"Principal": "User:ann", "Resource name": "pub", "Pattern": "PREFIXED"})
 
@@ -56,6 +56,7 @@ def test_logins_acls_and_failed_requests(page, tmp_path):
         submit(page, "Delete ACL")
         assert ann.request.get(f"{server.url}/topics/public").status == 403
         page.goto(f"{server.url}/users/delete?name=ann")
+        expect(page.locator("main")).to_contain_text("Ottla closes the user's open connections.")
         submit(page, "Delete user")
         expect(column(page, 1)).to_have_text(["admin"])
         submit(page, "Log out")
@@ -75,7 +76,7 @@ def test_schemas_and_decoded_records_follow_the_visitors_acls(page, tmp_path):
             producer.send("people", frame(2, b"\x0eM\xc3\xbcller\x54"))
         page.goto(f"{server.url}/users/set")
         submit(page, "Log in", {"User name": "admin", "Password": "secret"})
-        submit(page, "Save user", {"User name": "ann", "Password": "hidden-password"})
+        submit(page, "Create user", {"User name": "ann", "Password": "hidden-password"})
         page.goto(f"{server.url}/acls/create")
         submit(page, "Create ACL", {"Principal": "User:ann", "Resource name": "people"})
         page.context.clear_cookies()

@@ -1,10 +1,6 @@
 """The console behind nginx with its default limits, under a path prefix."""
 
-import os
 import re
-import shutil
-import socket
-from contextlib import contextmanager
 
 import pytest
 from playwright.sync_api import expect
@@ -13,35 +9,13 @@ from ottla.client import ClusterSettings, ConnectionSettings
 from ottla.client.security import SaslScram
 from ottla.client.sync import Admin, Producer
 from tests.interop.console.actions import column, follow, submit
+from tests.interop.console.nginx import proxy
 from tests.security.support import PASSWORD, SASL
 from tests.support.pages import ROOT, left_to
-from tests.support.ports import find_free_port
-from tests.support.process import launched
 from tests.support.web import FREE, serve_with_http
 
 PARTITIONS = 1000
 LOGIN = ClusterSettings(connection=ConnectionSettings(authenticate=SaslScram("alice", PASSWORD)))
-CONFIGURATION = """
-daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
-http {{
-  access_log off;
-  client_body_temp_path a; proxy_temp_path b; fastcgi_temp_path c; uwsgi_temp_path d; scgi_temp_path e;
-  server {{ listen 127.0.0.1:{port}; {location} }}
-}}
-"""
-
-
-@contextmanager
-def proxy(directory, url, location="location /kafka/ { proxy_pass http://127.0.0.1:9080/; }"):
-    port = find_free_port()
-    (directory / "nginx.conf").write_text(
-        CONFIGURATION.format(port=port, location=location.replace("http://127.0.0.1:9080", url))
-    )
-    program = shutil.which("nginx", path=os.environ["PATH"] + ":/usr/sbin")
-    assert program, "install nginx"
-    with launched([program, "-p", directory, "-c", "nginx.conf", "-e", "stderr"]) as nginx:
-        nginx.wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None, ignoring=OSError)
-        yield f"http://127.0.0.1:{port}/kafka"
 
 
 @pytest.fixture
@@ -62,8 +36,19 @@ def test_a_refused_login_names_the_flag(page, tmp_path, settings):
         )
 
 
-def test_a_path_prefix(page, tmp_path, settings):
-    (documented,) = left_to(ROOT / "docs/data/console.md", "tests/interop/console/test_proxy.py::test_a_path_prefix")
+@pytest.fixture
+def documented():
+    (location,) = left_to(ROOT / "docs/data/console.md", "tests/interop/console/test_proxy.py::test_a_path_prefix")
+    return location
+
+
+def test_the_documented_proxy_does_not_open_a_console_without_logins(page, console, tmp_path, documented):
+    with proxy(tmp_path, console.url, documented.text) as url:
+        assert page.goto(url).status == 403
+        expect(page.locator("body")).to_contain_text("This console has no login")
+
+
+def test_a_path_prefix(page, tmp_path, settings, documented):
     failures = []
     page.on("response", lambda response: response.status >= 400 and failures.append((response.status, response.url)))
     with (

@@ -1,6 +1,7 @@
 """`ottla console`: the web console for any Kafka-compatible cluster."""
 
 import asyncio
+import logging
 import secrets
 import socket
 import ssl
@@ -12,6 +13,7 @@ import click
 
 from ottla.cli.common.client_config import client_properties, has_client_certificate
 from ottla.cli.common.https import check_exposure, no_tls_option, tls_cert_option, tls_context, tls_key_option
+from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run, warn
 from ottla.client.config.property_rules import CLIENT_CERTIFICATES, LOGINS, REGISTRY_PREFIX
@@ -36,7 +38,7 @@ lazy from ottla.web.http_server import serve_http
 )
 @click.option("--read-only", is_flag=True, help="Refuse all changes.")
 @click.option("--login", is_flag=True, help="Ask each visitor for SASL credentials, even if some are configured.")
-@click.option("--allow-anonymous", is_flag=True, help="Admit everyone without a login or token, also off loopback.")
+@click.option("--allow-anonymous", is_flag=True, help="Admit everyone without a login or token, also from other hosts.")
 @click.option("--allow-host", "hosts", multiple=True, metavar="NAME", help="A DNS name of the console.")
 @click.option(
     "--registry",  # takes effect through `client_properties`
@@ -70,7 +72,9 @@ def console(
     """
     settings = _connection_settings(bootstrap, login)
     target = _registry_target(has_logins=bool(settings.mechanisms), passes_login=registry_login)
-    settings = replace(settings, is_read_only=read_only, allowed_hosts=hosts, registry=target)
+    settings = replace(
+        settings, is_read_only=read_only, allowed_hosts=hosts, registry=target, allows_anonymous=allow_anonymous
+    )
     if _lends_login(settings) and not allow_anonymous:
         settings = replace(settings, token=secrets.token_urlsafe())
 
@@ -92,6 +96,10 @@ def console(
             await _serve(settings, listener, context)
         return DONE
 
+    logger, handler = logging.getLogger("ottla.console"), StandardErrorLog()
+    logger.setLevel(logging.INFO)
+    logger.addHandler(handler)
+    click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
     run(work())
 
 

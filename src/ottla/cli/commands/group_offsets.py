@@ -104,7 +104,7 @@ def reset(
                 results = await (
                     _predict(admin, name, offsets, Operation.READ)
                     if dry_run
-                    else apply_reset(admin, name, offsets, is_share=is_share)
+                    else apply_reset(admin, name, offsets, plan.positions, is_share=is_share)
                 )
             except ResetRefused as error:
                 raise Refused(f"{error} with --topic" if isinstance(error, TopicRequired) else str(error)) from None

@@ -28,13 +28,14 @@ from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
 from ottla.client.admin.impact import impact_of_deleting
-from ottla.client.admin.lag import count_uncommitted, total_lag
+from ottla.client.admin.lag import total_lag, without_position
 from ottla.client.admin.lag_causes import Cause, CauseKind, find_causes
 from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.admin.unread import (
     NOT_STARTED,
     GroupProgress,
     certainly_missed,
+    describe_partial_count,
     may_be_markers,
     measure_all_groups,
     measure_in_detail,
@@ -89,12 +90,13 @@ groups.add_command(forget)
 def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool, as_json: bool, bootstrap: str) -> None:
     """List groups.
 
-    The lag leaves out the partitions in which a group has no commit. But if a topic requires the group, all records of
-    such a partition count, because the group will read them from the start. A required group that has never run
-    is listed only with --lag, in the state NotStarted.
+    The lag leaves out the partitions in which a group has no commit. But a queue or a required group reads such a
+    partition from the start, so there all its records count. A required group that has never run is listed only with
+    --lag, in the state NotStarted.
 
     Two more columns appear where they apply. "blocked" marks a queue that has stopped behind one job. With --lag,
-    "missed" counts the records that were deleted before the group read them.
+    "missed" counts the records that were deleted before the group read them. It is "partial" if records were also
+    deleted where the group has no commit.
     """
 
     async def work() -> int:
@@ -134,7 +136,7 @@ def _list_cells(row: Mapping[str, object]) -> dict[str, object]:
     return {
         **row,
         "protocol_type": row["protocol_type"] or None,
-        "missed": row.get("missed"),
+        "missed": f"{row['missed']} (partial)" if "deleted_before_start" in row else row.get("missed"),
         "blocked": "blocked" if "blocked" in row else None,
     }
 
@@ -154,9 +156,11 @@ async def _add_lags(admin: Admin, rows: dict[str, dict[str, object]], *, is_filt
         row = rows[name]
         row["lag"] = progress.unread
         if group.partitions:
-            row["partitions_without_commit"] = count_uncommitted(admin.cluster, group.partitions)
-        if missed := certainly_missed(progress.missed):
+            row["partitions_without_commit"] = len(without_position(admin.cluster, group.partitions))
+        if (missed := certainly_missed(progress.missed)) or progress.deleted_before_start:
             row["missed"] = missed
+        if progress.deleted_before_start:
+            row["deleted_before_start"] = progress.deleted_before_start
         if error := group.error or _unavailable_among([*group.partitions, *progress.awaited.values()]):
             errors[name] = error
     return errors
@@ -181,6 +185,11 @@ class _Described(NamedTuple):
     causes: Sequence[Cause]
 
     @property
+    def lag(self) -> int | None:
+        """A queue's lag is its number of waiting jobs, wherever they are."""
+        return self.progress.unread if self.group.group_type == SHARE else total_lag(self.rows)
+
+    @property
     def is_blocked(self) -> bool:
         return any(cause.kind is CauseKind.BLOCKED for cause in self.causes)
 
@@ -192,9 +201,9 @@ class _Described(NamedTuple):
 def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
     """Show a group's state, its lag in every partition of its topics, and the known causes of that lag.
 
-    A partition without a commit has no lag, so its row says how many records it holds. If a topic requires the group,
-    "unread" adds those records to the lag, as `ottla groups list --lag` does. Records that were deleted before the
-    group read them are reported as missed, until it moves past them.
+    A partition without a commit has no lag, so its row says how many records it holds. A queue's lag includes those
+    records. If a topic requires the group, "unread" adds them to the lag, as `ottla groups list --lag` does. Records
+    that were deleted before the group read them are reported as missed, until it moves past them.
     """
 
     async def work() -> int:
@@ -208,6 +217,8 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
             described = []
             for group in known:
                 rows, progress = measured[group.group_id]
+                if group.group_type == SHARE:
+                    rows = [progress.awaited.get(row.partition, row) for row in rows]
                 causes = await find_causes(admin, group, rows, health, SystemClock().wall_ms())
                 described.append(_Described(group, rows, progress, causes))
         if as_json:
@@ -217,6 +228,8 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
                 _print_described(one)
         for one in described:
             _report_missed(one.group.group_id, one.progress.missed)
+            if deleted := one.progress.deleted_before_start:
+                say(f"group {one.group.group_id!r}: {describe_partial_count(deleted)}")
             _report_causes(one.group.group_id, one.causes)
         unknown = [(one.group.group_id, error) for one in described if (error := _unavailable_among(one.rows))]
         return failed_rows([*found.items(), *unknown])
@@ -273,8 +286,10 @@ def _described_json(found: _Described) -> dict[str, object]:
     owners = _owners(group)
     described = _group_json(group)
     described["members"] = len(group.members)
-    described["lag"] = total_lag(rows)
+    described["lag"] = found.lag
     described["missed"] = sum_lags(missed.get(row.partition) for row in rows if row.committed is not None)
+    if progress.deleted_before_start:
+        described["deleted_before_start"] = progress.deleted_before_start
     if progress.awaited:
         described["unread"] = progress.unread
     if found.is_blocked:
@@ -320,13 +335,12 @@ def _group_json(group: GroupDescription) -> dict[str, object]:
 def _print_described(found: _Described) -> None:
     group, rows, progress, _ = found
     owners = _owners(group)
-    lag = total_lag(rows)
     heading = [group.group_id, group.group_type, group.state, count_text(len(group.members), "member")]
-    heading.append(f"lag {UNKNOWN if lag is None else lag}")
-    if progress.awaited:
+    heading.append(f"lag {UNKNOWN if found.lag is None else found.lag}")
+    if progress.unread != found.lag:
         heading.append(f"unread {UNKNOWN if progress.unread is None else progress.unread}")
     if missed := certainly_missed(progress.missed):
-        heading.append(f"missed {missed}")
+        heading.append(f"missed {missed} (partial)" if progress.deleted_before_start else f"missed {missed}")
     if found.is_blocked:
         heading.append("blocked")
     print_line("  ".join(heading))

@@ -4,7 +4,6 @@ import asyncio
 import logging
 import socket
 import ssl
-from collections.abc import Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
 
@@ -32,7 +31,7 @@ lazy from ottla.registry.storage.kafka_topic import KafkaTopic
 @click.option(
     "--login/--no-login", default=None, help="Require each caller's Kafka credentials; the default with SASL."
 )
-@click.option("--allow-anonymous", is_flag=True, help="Listen off loopback even without a login.")
+@click.option("--allow-anonymous", is_flag=True, help="Serve other hosts and proxies even without a login.")
 @click.option("--allow-host", "hosts", multiple=True, metavar="NAME", help="A DNS name of the registry.")
 @tls_cert_option
 @tls_key_option
@@ -80,7 +79,9 @@ def registry(
                 allows_anonymous=allow_anonymous,
             )
             try:
-                await _serve(admin, logins, hosts, listener, context)
+                await _serve(
+                    Registry(KafkaTopic(admin), logins, hosts, allows_anonymous=allow_anonymous), listener, context
+                )
             finally:
                 await admin.close()
         return DONE
@@ -102,14 +103,8 @@ def _login_listeners(bootstrap: str, admin: Admin, login: bool | None) -> list[L
     return [LoginListener(bootstrap, admin.cluster.settings, sorted(MECHANISMS, key=lambda name: name != preferred))]
 
 
-async def _serve(
-    admin: Admin,
-    logins: Sequence[LoginListener],
-    hosts: Sequence[str],
-    listener: socket.socket,
-    context: ssl.SSLContext | None,
-) -> None:
-    async with aclosing(Registry(KafkaTopic(admin), logins, hosts)) as app:
+async def _serve(app: Registry, listener: socket.socket, context: ssl.SSLContext | None) -> None:
+    async with aclosing(app):
         try:
             await app.store.catch_up()
         except UnsuitableTopic as error:

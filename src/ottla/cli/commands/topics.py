@@ -357,8 +357,9 @@ def _progress_text(group: RequiredGroup) -> str:
     facts = [count_text(group.unread, "unread record")]
     if not group.has_offsets:
         facts.append("no offsets yet")
+    partial = "; the count is partial" if group.deleted_before_start else ""
     if missed := certainly_missed(group.missed):
-        facts.append(f"{missed:,} missed (deleted before it read them)")
+        facts.append(f"{missed:,} missed (deleted before it read them{partial})")
     elif deleted := sum(group.missed.values()):
         facts.append(f"{count_text(deleted, 'deleted offset')} not passed (transaction markers or unread records)")
     if group.deleted_before_start:

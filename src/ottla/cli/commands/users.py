@@ -9,7 +9,7 @@ from ottla.cli.common.options import bootstrap_option, cluster_settings, example
 from ottla.cli.common.output import failed_rows, print_json, print_table, report_changes, run, warn
 from ottla.cli.common.passwords import read_password
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.rules import check_password, check_user_name
+from ottla.client.admin.rules import check_not_own_user, check_password, check_user_name
 from ottla.client.admin.users import DEFAULT_ITERATIONS, ScramMechanism
 from ottla.errors import KafkaError
 
@@ -109,10 +109,14 @@ def list_(names: Sequence[str], as_json: bool, bootstrap: str) -> None:
 @json_option
 @bootstrap_option
 def delete(names: Sequence[str], mechanism: str | None, as_json: bool, bootstrap: str) -> None:
-    """Delete users' credentials. An Ottla broker also closes their connections. Their ACLs and quotas remain."""
+    """Delete users' credentials. An Ottla broker also closes their connections. Their ACLs and quotas remain.
+
+    Deleting the user that you are logged in as is a likely mistake.
+    """
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
+            check_not_own_user(admin, names, mechanism)
             results = {name: await _delete(admin, name, mechanism) for name in dict.fromkeys(names)}
         return report_changes(results, "deleted", as_json=as_json)
 

@@ -51,7 +51,9 @@ class HttpPort(ChildPort):
             return listeners
         is_read_only = options.console == "read-only" or options.read_only is not None
         registry_url = None if registry is None or isinstance(registry.target, str) else registry.url
-        return ConsoleTarget(listeners, is_read_only, options.console_allow_host, registry_url)
+        return ConsoleTarget(
+            listeners, is_read_only, options.console_allow_host, registry_url, options.console_allow_anonymous
+        )
 
     async def _readiness(self) -> list[str]:
         return self._server.readiness_problems()

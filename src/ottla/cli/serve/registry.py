@@ -88,6 +88,7 @@ class RegistryPort(ChildPort):
             has_acls=self._server.broker.authorizer is not None,
             allowed_hosts=options.registry_allow_host,
             client={} if is_clustered and self._client is None else self._client,
+            allows_anonymous=options.registry_allow_anonymous,
         )
 
 

@@ -3,7 +3,7 @@
 A group in a topic's `ottla.required.groups` is meant to get every record once. An operator can undo that by mistake:
 
 * Taking the group off the list lets retention delete its backlog. Setting the list to a new group does just that.
-* A trim, a lower size limit or the deletion of the topic deletes its unread records.
+* A trim or the deletion of the topic deletes its unread records.
 * Deleting the group, or its offsets, makes it start again at the first record.
 * Adding a group that is already running makes it start at the first record wherever it has committed nothing.
 
@@ -23,20 +23,18 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
+from ottla.client.admin.backlog import count_unread, measure_in_topic
 from ottla.client.admin.configs import ConfigResource, ResourceType
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import measure_whole_topics
-from ottla.client.admin.size_limits import SizeLimit, find_lower_limit
 from ottla.client.admin.sizes import partitions_of
-from ottla.client.admin.standing import Standing, count_unread, find_standing
 from ottla.client.admin.topic_settings import required_groups, required_in, topic_settings
 from ottla.config.required_groups import MAX_GROUPS, parse_groups, stored_form
 from ottla.config.topic_settings import REQUIRED_GROUPS
-from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt
-from ottla.inputs.wording import count_text, some
+from ottla.inputs.wording import count_text
 from ottla.model import TopicPartition
 
 MAX_SECONDS: Final = 10.0
@@ -48,7 +46,7 @@ class Impact(NamedTuple):
 
     @property
     def text(self) -> str:
-        return some(self.harms, "; ")
+        return "; ".join(self.harms)
 
     def check(self) -> None:
         """Report the harms as one doubt."""
@@ -74,16 +72,13 @@ class _Inquiry:
     async def required_by(self, topic: str) -> list[str]:
         return await self.ask(partial(required_groups, self.admin, topic)) or []
 
-    async def standing(self, group_id: str, topic: str) -> Standing | None:
-        return await self.ask(partial(find_standing, self.admin, group_id, topic))
-
     async def loss(
         self, group_id: str, topic: str, event: str, before: Mapping[TopicPartition, int] | None = None
     ) -> str | None:
         """Count the group's unread records, or those below the offsets in `before`. `event` says what befalls them."""
 
         async def count() -> int | None:
-            return await count_unread(self.admin, await find_standing(self.admin, group_id, topic), before)
+            return await count_unread(self.admin, await measure_in_topic(self.admin, group_id, topic), before)
 
         unread = await self.ask(count)
         records = f"of {topic} that the required group {group_id!r} has not read"
@@ -147,27 +142,24 @@ async def _harms_without_offsets(
     settings = await topic_settings(admin, topics, [REQUIRED_GROUPS])
     harms = []
     for topic in topics:
-        standing = Standing([row for row in rows if row.partition.topic == topic])
+        in_topic = [row for row in rows if row.partition.topic == topic]
         if name in required_in(settings.get(topic, {})):
-            if finished := standing.count_finished():
+            if finished := sum(len(row.stored) - row.count_unread(row.stored) for row in in_topic if row.stored):
                 harms.append(
                     f"group {name!r} would get up to {count_text(finished, 'record')} of {topic} again, because a "
                     "required group without offsets starts at the first record"
                 )
-        elif group.group_type == SHARE and (waiting := await count_unread(admin, standing, None)):
-            harms.append(f"{count_text(waiting, 'waiting job')} of {topic} may never run in the queue {name!r}")
+        elif group.group_type == SHARE and (waiting := await count_unread(admin, in_topic)) != 0:
+            jobs = "waiting jobs" if waiting is None else f"up to {count_text(waiting, 'waiting job')}"
+            harms.append(f"{jobs} of {topic} may never run in the queue {name!r}")
     return harms
 
 
 async def impact_of_settings(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> Impact:
-    """Find what a new list of required groups or a lower size limit does. None in `changes` stands for the default."""
-    inquiry = _Inquiry(admin)
-    harms = []
-    if resource.type is ResourceType.TOPIC and REQUIRED_GROUPS in changes:
-        harms += await _harms_of_list(inquiry, resource.name, changes[REQUIRED_GROUPS] or "")
-    if limit := await inquiry.ask(partial(find_lower_limit, admin, resource, changes)):
-        harms += await _harms_of_limit(inquiry, resource.name, limit)
-    return Impact(harms)
+    """Find what a new list of required groups does. None in `changes` stands for the default."""
+    if resource.type is not ResourceType.TOPIC or REQUIRED_GROUPS not in changes:
+        return Impact()
+    return Impact(await _harms_of_list(_Inquiry(admin), resource.name, changes[REQUIRED_GROUPS] or ""))
 
 
 async def _harms_of_list(inquiry: _Inquiry, topic: str, text: str) -> list[str]:
@@ -193,19 +185,10 @@ async def _find_replay(admin: Admin, group_id: str, topic: str) -> str | None:
     topics.update(partition.topic for partition in group.assigned)
     if topics and topic not in topics:  # it has not read this topic yet, so it is meant to get all of it
         return None
-    older = Standing([row for row in rows if row.partition.topic == topic]).count_uncommitted()
+    older = sum(row.unread or 0 for row in rows if row.partition.topic == topic and row.committed is None)
     if not older:
         return None
     return (
         f"group {group_id!r} has run before, and once it is required it also gets up to {count_text(older, 'record')} "
         f"of {topic} from the partitions where it has no offset (to skip them, first run `ottla groups reset` there)"
     )
-
-
-async def _harms_of_limit(inquiry: _Inquiry, topic: str, limit: SizeLimit) -> list[str]:
-    """A size limit endangers a group's records only if the backlog is too large for it."""
-    standings = await asyncio.gather(*(inquiry.standing(group_id, topic) for group_id in limit.required_groups))
-    endangered = limit.find_endangered([standing for standing in standings if standing is not None])
-    whole = dict.fromkeys(endangered, INT64_MAX)
-    event = "the new size limit may delete"
-    return await _gather(inquiry.loss(group_id, topic, event, whole) for group_id in limit.required_groups)

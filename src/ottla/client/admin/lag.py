@@ -50,7 +50,7 @@ class PartitionLag(NamedTuple):
     @property
     def unread(self) -> int | None:
         """The lag, or without a commit all the records that the partition holds."""
-        return len(self.stored) if self.committed is None and self.stored is not None else self.lag
+        return None if self.stored is None else self.count_unread(self.stored)
 
     def count_unread(self, offsets: range) -> int:
         """Return at most how many of these offsets the group has not finished.
@@ -95,12 +95,12 @@ def total_lag(partitions: Iterable[PartitionLag]) -> int | None:
     return sum_lags(row.lag for row in partitions if row.committed is not None)
 
 
-def count_uncommitted(cluster: Cluster, partitions: Sequence[PartitionLag]) -> int:
-    """Count the partitions of a group's topics that `total_lag` leaves out, including those that nobody is assigned."""
-    expected = {row.partition for row in partitions}
-    for name in {partition.topic for partition in expected} & cluster.topics.keys():
-        expected.update(TopicPartition(name, row.partition) for row in cluster.topics[name].partitions)
-    return len(expected) - sum(row.committed is not None for row in partitions)
+def without_position(cluster: Cluster, rows: Sequence[PartitionLag]) -> set[TopicPartition]:
+    """Return the partitions of a group's topics that `total_lag` leaves out, also those that nobody is assigned."""
+    partitions = {row.partition for row in rows}
+    for name in {partition.topic for partition in partitions} & cluster.topics.keys():
+        partitions.update(TopicPartition(name, row.partition) for row in cluster.topics[name].partitions)
+    return partitions - {row.partition for row in rows if row.committed is not None}
 
 
 class _Position(NamedTuple):
@@ -184,7 +184,7 @@ async def measure_groups(cluster: Cluster, topic: str | None) -> list[GroupLag]:
             results |= await _positions_of(cluster, node_id, chunk)
     errors = {name: result for name, result in results.items() if isinstance(result, KafkaError)}
     positions = {
-        name: {key: one for key, one in result.items() if one.offset is not None and topic in (None, key.topic)}
+        name: {key: one for key, one in result.items() if topic in (None, key.topic)}
         for name, result in results.items()
         if not isinstance(result, KafkaError)
     }

@@ -1,6 +1,6 @@
 """Why a group lags, as far as the brokers know it now. The command line and the console show the same causes.
 
-Only an open transaction takes further requests. Whatever the user may not see, or does not learn in `MAX_SECONDS`, is
+Only transactions take further requests. Whatever the user may not see, or does not learn in `MAX_SECONDS`, is
 left out, so the search for causes never fails.
 """
 
@@ -13,7 +13,8 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.groups import GroupDescription
+from ottla.client.admin.backlog import find_without_records
+from ottla.client.admin.groups import GroupDescription, MemberDescription
 from ottla.client.admin.health import ClusterHealth
 from ottla.client.admin.lag import PartitionLag
 from ottla.client.admin.transactions import TransactionDescription
@@ -34,6 +35,7 @@ class CauseKind(StrEnum):
     UNASSIGNED = "unassigned"
     BLOCKED = "blocked"
     TRANSACTION = "open_transaction"
+    NO_RECORDS = "no_records"
 
 
 class Cause(NamedTuple):
@@ -54,9 +56,16 @@ class Cause(NamedTuple):
 async def find_causes(
     admin: Admin, group: GroupDescription, rows: Sequence[PartitionLag], health: ClusterHealth, now_ms: int
 ) -> list[Cause]:
-    """Return the known causes of the records that wait for a group. There are none if no record waits."""
-    behind = [row for row in rows if row.unread]
-    causes = _causes_among_members(group, behind) if behind else []
+    """Return the known causes of a group's lag. A rebalance and a blockage are named even if no record waits yet."""
+    without_records: set[TopicPartition] = set()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(MAX_SECONDS):
+            without_records = await find_without_records(admin, rows)
+    behind = [row for row in rows if row.unread and row.partition not in without_records]
+    causes = _causes_among_members(group, behind)
+    if without_records:
+        text = f"only transaction markers and aborted records remain in {some(sorted(without_records))}"
+        causes.append(Cause(CauseKind.NO_RECORDS, text))
     causes += [Cause(CauseKind.BLOCKED, describe_blockage(one)) for one in health.blockages(group.group_id)]
     return causes + await _find_open_transactions(admin, behind, now_ms)
 
@@ -68,13 +77,38 @@ def describe_blockage(problem: ReportedProblem) -> str:
 
 def _causes_among_members(group: GroupDescription, behind: Sequence[PartitionLag]) -> list[Cause]:
     if group.state in _REBALANCING:
-        return [Cause(CauseKind.REBALANCE, "the group is rebalancing")]
+        text = f"the group is rebalancing, and {_describe_wait(group)}; only the broker's log says since when"
+        return [Cause(CauseKind.REBALANCE, text)]
+    if not behind:
+        return []
     if not group.members:
         return [Cause(CauseKind.NO_MEMBERS, "no member is running")]
     if any(member.assignment is None for member in group.members):  # a protocol whose assignments cannot be read
         return []
     unassigned = sorted({row.partition for row in behind}.difference(group.assigned))
     return [Cause(CauseKind.UNASSIGNED, f"no member reads {some(unassigned)}")] if unassigned else []
+
+
+def _describe_wait(group: GroupDescription) -> str:
+    """Say what a rebalance waits for. No answer of a broker has its age, or the classic members that have rejoined."""
+    if group.state == "Assigning":
+        return "waits for the broker to compute the new assignment"
+    if group.state == "CompletingRebalance":
+        return "waits for its leading member to compute the new assignment"
+    if group.state == "PreparingRebalance":
+        # A new member has just joined, so the suspects are those that still have their old partitions.
+        old_members = [member for member in group.members if member.assignment]
+        return f"waits until these members have joined again: {_name(old_members or group.members)}"
+    # A member keeps its old epoch until it has given up the partitions that others are to get.
+    late = [member for member in group.members if member.member_epoch != group.assignment_epoch]
+    return f"waits for {_name(late) or 'its members'} to take the new assignment"
+
+
+def _name(members: Sequence[MemberDescription]) -> str:
+    return some(
+        f"{one.instance_id or one.member_id!r} (client {one.client_id!r} at {one.client_host.removeprefix('/')})"
+        for one in members
+    )
 
 
 async def _find_open_transactions(admin: Admin, behind: Sequence[PartitionLag], now_ms: int) -> list[Cause]:

@@ -5,6 +5,7 @@ without a group, or groups that the user may not describe.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -14,6 +15,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.lag import PartitionLag, measure_without_commits
 from ottla.client.admin.sizes import partitions_of, total
 from ottla.client.admin.topic_settings import required_in, topic_settings
+from ottla.client.admin.unread import sees_all_groups
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import KafkaError
@@ -34,16 +36,22 @@ class Loss:
     records: int | None = None
     by_group: dict[str, int | None] = field(default_factory=dict)
     """The deleted records that each group of these topics has not read."""
+    required_groups: set[str] = field(default_factory=set)
     has_all_groups: bool = False
 
     def describe(self) -> str:
         """Return a phrase such as "up to 40 records of orders (group 'billing' has not read 37 of them)"."""
         records = "records" if self.records is None else f"up to {count_text(self.records, 'record')}"
         behind = sorted(((count, name) for name, count in self.by_group.items() if count), reverse=True)
-        groups = [f"group {name!r} has not read {count:,} of them" for count, name in behind]
-        if not self.has_all_groups or None in self.by_group.values():
-            groups.append("not all groups could be checked")
-        return f"{records} of {some(sorted(self.topics))}" + (f" ({some(groups)})" if groups else "")
+        groups = [f"{self._label(name)} has not read {count:,} of them" for count, name in behind]
+        if unknown := [self._label(name) for name, count in self.by_group.items() if count is None]:
+            groups.append(f"{some(unknown)} could not be checked")
+        if not self.has_all_groups:
+            groups.append("there may be groups that could not be checked")
+        return f"{records} of {some(sorted(self.topics))}" + (f" ({', '.join(groups)})" if groups else "")
+
+    def _label(self, name: str) -> str:
+        return f"the required group {name!r}" if name in self.required_groups else f"group {name!r}"
 
 
 async def loss_of_topic(admin: Admin, topic: TopicInfo) -> Loss:
@@ -62,32 +70,43 @@ async def count_loss(admin: Admin, deletion: Deletion) -> Loss:
     with suppress(KafkaError, TimeoutError):
         async with asyncio.timeout(MAX_SECONDS):
             await _count_groups(admin, deletion, loss)
-            loss.has_all_groups = True
+            loss.has_all_groups = await sees_all_groups(admin)
     return loss
 
 
 async def _count_groups(admin: Admin, deletion: Deletion, loss: Loss) -> None:
     """Fill in `loss.by_group` step by step, so that a later failure keeps what is known."""
-    for group in await admin.groups.list_lags(topic=min(loss.topics) if len(loss.topics) == 1 else None):
-        if group.error is not None:
-            loss.by_group[group.group_id] = None
-        elif not set(group.topics).isdisjoint(loss.topics):
-            loss.by_group[group.group_id] = _count_unread(deletion, group.topics, group.partitions)
+    listed = await admin.groups.list_lags(topic=min(loss.topics) if len(loss.topics) == 1 else None)
+    rows = {group.group_id: group.partitions for group in listed}
+    topics_by_group: defaultdict[str, set[str]] = defaultdict(set)
+    loss.by_group |= {group.group_id: None for group in listed if group.error is not None}
 
-    running = {group.group_id for group in await admin.groups.list_groups() if group.state != "Empty"}
-    for name, found in (await admin.groups.describe(sorted(running - loss.by_group.keys()))).items():
+    def add_topics(name: str, topics: Iterable[str]) -> None:
+        topics_by_group[name].update(topic for topic in topics if topic in loss.topics)
+        if topics_by_group[name] and loss.by_group.get(name, 0) is not None:
+            loss.by_group[name] = _count_unread(deletion, topics_by_group[name], rows.get(name, ()))
+
+    for group in listed:
+        add_topics(group.group_id, group.topics)
+
+    # A running group may read a topic in which it has committed nothing yet.
+    running = [group.group_id for group in await admin.groups.list_groups() if group.state != "Empty"]
+    unexplained = [name for name in running if len(topics_by_group[name]) < len(loss.topics)]
+    for name, found in (await admin.groups.describe(unexplained)).items():
         if isinstance(found, KafkaError):
-            loss.by_group[name] = None
-        elif assigned := {partition.topic for partition in found.assigned if partition.topic in loss.topics}:
-            loss.by_group[name] = _count_unread(deletion, assigned, ())  # it has committed nothing yet
+            loss.by_group.setdefault(name, None)
+        else:
+            add_topics(name, {partition.topic for partition in found.assigned})
 
-    settings = await topic_settings(admin, loss.topics, [REQUIRED_GROUPS])
-    for name in {name for entries in settings.values() for name in required_in(entries)} - loss.by_group.keys():
-        requiring = [topic for topic, entries in settings.items() if name in required_in(entries)]
-        try:
-            loss.by_group[name] = _count_unread(deletion, requiring, await admin.groups.lag(name))
-        except KafkaError:
-            loss.by_group[name] = None
+    for topic, entries in (await topic_settings(admin, loss.topics, [REQUIRED_GROUPS])).items():
+        for name in required_in(entries):
+            loss.required_groups.add(name)
+            try:
+                if name not in rows:  # it has never run, or the user may not see it
+                    rows[name] = await admin.groups.lag(name)
+                add_topics(name, [topic])
+            except KafkaError:
+                loss.by_group[name] = None
 
 
 def _count_unread(deletion: Deletion, topics: Collection[str], rows: Iterable[PartitionLag]) -> int | None:

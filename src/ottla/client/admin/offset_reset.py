@@ -2,19 +2,23 @@
 
 A reset covers every partition of the group's topics, also those in which the group has never committed. Otherwise a
 consumer would start there wherever its own settings say, and not where the operator has put the group.
+
+A plan holds only while the group stands where it stood. Suppose that "to the end" was planned at offset 10, and a
+worker has since finished jobs 10 to 12. Applying the plan would move the queue back, and run those jobs again.
 """
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from hashlib import sha256
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
+from ottla.client.admin.backlog import count_unread
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
 from ottla.client.admin.impact import Impact
 from ottla.client.admin.share_groups import ShareOffset
 from ottla.client.admin.sizes import partitions_of
-from ottla.client.admin.standing import Standing, count_unread
 from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.admin.unread import measure_topics_of, share_offsets
 from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
@@ -34,6 +38,19 @@ class ResetRefused(Exception):
 
 class TopicRequired(ResetRefused):
     """The group has no offsets, so the reset must name a topic."""
+
+
+class GroupMoved(ResetRefused):
+    """The group has moved since the reset was planned."""
+
+
+class GroupPositions(NamedTuple):
+    """Where a group stood, in a form that is short enough for a page to carry."""
+
+    digest: str
+    """It stands for all committed offsets and their metadata, which may list finished records."""
+    finished_jobs: int
+    """At most how many jobs a queue had finished beyond its start offsets."""
 
 
 class PlannedOffset(NamedTuple):
@@ -64,6 +81,7 @@ class ResetPlan(NamedTuple):
     """What the reset does that is probably not meant. Check it before applying the plan."""
     notes: list[str]
     """What else the user should know."""
+    positions: GroupPositions
 
 
 async def plan_reset(
@@ -89,6 +107,8 @@ async def plan_reset(
             f"group {name!r} has the settings of a share group, but a reset creates it as a consumer group, which "
             "share consumers cannot join, unless you declare it a queue (on the command line, with --share)"
         )
+    standing = await admin.groups.lag(name)  # first, so that any move during the planning outdates the plan
+    positions = GroupPositions(_digest(standing), _count_finished_jobs(standing, standing))
     progress = await share_offsets(admin, group)  # before the ends, so that new jobs cannot hide finished ones
     all_rows = await _measure(admin, name, group, topics)
     rows = _select(all_rows, partitions)
@@ -112,7 +132,7 @@ async def plan_reset(
     is_surprise = bool(_find_repeated_jobs(not_rewound, progress))
     (harms if is_surprise else notes).extend(_find_repeated_jobs(changes, progress))
     is_share = is_share or (group is not None and group.group_type == SHARE)
-    return ResetPlan(changes, group is None, is_share, Impact(harms), notes)
+    return ResetPlan(changes, group is None, is_share, Impact(harms), notes, positions)
 
 
 async def _resolve(admin: Admin, to: Position, rows: Sequence[PartitionLag]) -> list[PlannedOffset]:
@@ -145,7 +165,7 @@ async def _find_skips_to_a_time(admin: Admin, changes: Sequence[PlannedOffset], 
     for topic in sorted(topics):
         skipping = [one for one in changes if one.row.partition.topic == topic and one.skipped]
         offsets = {one.row.partition: one.offset for one in skipping}
-        if count := await count_unread(admin, Standing([one.row for one in skipping]), offsets):
+        if count := await count_unread(admin, [one.row for one in skipping], offsets):
             harms.append(
                 f"the group has not reached that time in {some(offsets)}, so the reset moves it forward there and "
                 f"skips up to {count_text(count, 'unread record')}"
@@ -181,12 +201,39 @@ def _find_repeated_jobs(changes: Sequence[PlannedOffset], progress: Mapping[Topi
     ]
 
 
+def _digest(rows: Sequence[PartitionLag]) -> str:
+    positions = [(str(row.partition), row.committed, row.metadata) for row in rows if row.committed is not None]
+    return sha256(repr(positions).encode()).hexdigest()
+
+
+def _count_finished_jobs(ends: Sequence[PartitionLag], lags: Sequence[PartitionLag]) -> int:
+    """Count a queue's finished jobs beyond its start offsets: those up to the `ends` that are no part of the `lags`.
+
+    A job that arrives between the two measurements makes the count too high if the ends are measured last, as they are
+    within one call of `Groups.lag`. It makes the count too low if they are measured first.
+    """
+    end_offsets = {row.partition: row.high_watermark or 0 for row in ends}
+    return sum(
+        max(0, end_offsets.get(row.partition, 0) - max(row.committed or 0, row.beginning or 0) - row.lag)
+        for row in lags
+        if row.lag is not None
+    )
+
+
+async def _check_has_not_moved(admin: Admin, name: str, planned: GroupPositions) -> None:
+    """Compare a low count of finished jobs with the plan's high one, so that new jobs never look like a move."""
+    earlier, later = await admin.groups.lag(name), await admin.groups.lag(name)
+    if _digest(later) != planned.digest or _count_finished_jobs(earlier, later) > planned.finished_jobs:
+        raise GroupMoved(f"group {name!r} has moved since the reset was planned, so nothing was reset")
+
+
 async def apply_reset(
-    admin: Admin, name: str, offsets: Mapping[TopicPartition, int], *, is_share: bool = False
+    admin: Admin, name: str, offsets: Mapping[TopicPartition, int], planned: GroupPositions, *, is_share: bool = False
 ) -> Mapping[TopicPartition, KafkaError | None]:
     """Set the offsets of a group of any type, and return each partition's error. Raises like `plan_reset`."""
     group = await find_group(admin, name)
     _check_is_idle(group)
+    await _check_has_not_moved(admin, name, planned)
     if is_share or (group is not None and group.group_type == SHARE):
         return await admin.share_groups.alter_offsets(name, offsets, return_errors=True)
     return await admin.groups.commit(name, offsets, return_errors=True)

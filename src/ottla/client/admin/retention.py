@@ -1,14 +1,19 @@
-"""Which records a change of settings deletes: those that the old settings keep, and the new ones do not."""
+"""Which records a change of settings deletes: those that the old settings keep, and the new ones do not.
+
+Each forecast is an upper limit. A broker deletes whole segments, and Kafka's protocol reveals neither where they end
+nor how large their records are. So if a log exceeds a size limit, any of its records may go: a million small records
+can take up less room than the ten after them.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.lag import measure_without_commits
-from ottla.client.admin.losses import Deletion
-from ottla.client.admin.sizes import leader_sizes, partitions_of
+from ottla.client.admin.sizes import leader_sizes, partitions_of, total
 from ottla.client.admin.topic_settings import required_in, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
@@ -17,6 +22,8 @@ from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 
+SOON_MS: Final = 10 * 60_000
+"""A record that expires within this time counts as deleted by the change, because nobody would undo it in time."""
 _POLICY: Final = "cleanup.policy"
 _MS: Final = "retention.ms"
 _BYTES: Final = "retention.bytes"
@@ -40,30 +47,45 @@ class Retention(NamedTuple):
     size_bytes: int
     is_compacted: bool
     required_groups: frozenset[str]
+    spared_groups: frozenset[str]
+    """The groups whose unread records the size limit spares. Only a limit that the topic inherits does that."""
 
     @classmethod
-    def of(cls, settings: Mapping[str, str], required_groups: Iterable[str]) -> Retention:
+    def of(cls, settings: Mapping[str, str], required_groups: Iterable[str], *, has_own_size: bool) -> Retention:
         """Raises `ValueError` for a limit that is no number."""
-        policy = settings[_POLICY]
+        policy, groups = settings[_POLICY], frozenset(required_groups)
         limits = [int(settings[name]) if "delete" in policy else -1 for name in (_MS, _BYTES)]
         age_ms, size_bytes = (_UNLIMITED if limit < 0 else limit for limit in limits)
-        return cls(age_ms, size_bytes, "compact" in policy, frozenset(required_groups))
+        return cls(age_ms, size_bytes, "compact" in policy, groups, frozenset() if has_own_size else groups)
 
-    @property
-    def has_size_limit(self) -> bool:
-        return self.size_bytes != _UNLIMITED
+
+@dataclass
+class Forecast:
+    """What a change deletes at most."""
+
+    offsets: dict[TopicPartition, range | None] = field(default_factory=dict)
+    """Only the partitions that may lose records. None stands for an unavailable one."""
+    has_expiring: bool = False
+    """Whether some of these records go because of their age."""
+    excess_bytes: int | None = 0
+    """By how much the logs exceed a new size limit, or None if a size is unknown."""
+
+    def add(self, deletion: Mapping[TopicPartition, range]) -> None:
+        for partition, offsets in deletion.items():
+            known = self.offsets.get(partition) or offsets
+            self.offsets[partition] = range(min(known.start, offsets.start), max(known.stop, offsets.stop))
 
 
 async def find_deletion(
     admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], now_ms: int
-) -> Deletion | None:
+) -> Forecast | None:
     """Return at most which records a change would delete, or None if that cannot be found out.
 
     None in `changes` stands for the default.
     """
     limits = [name for name, value in changes.items() if can_delete_records(name) and value != _NO_LIMIT]
     if resource.type not in (ResourceType.TOPIC, ResourceType.BROKER) or not limits:
-        return {}
+        return Forecast()
     try:
         topics = await topics_of(admin, resource)
         settings = await topic_settings(admin, [topic.name for topic in topics], [*_DEFAULTS, MIRROR, REQUIRED_GROUPS])
@@ -74,14 +96,14 @@ async def find_deletion(
             entries = settings[topic.name]
             if source_in(entries) is None:  # a mirror follows its source
                 alike[retention_after(entries, resource, {}), retention_after(entries, resource, changes)].append(topic)
-        deletion: dict[TopicPartition, range | None] = {}
+        forecast = Forecast()
         for (old, new), group in alike.items():
-            deletion |= await _find_deletion(admin, group, old, new, now_ms)
+            await _add_deletion(admin, forecast, group, old, new, now_ms)
     except ValueError:  # the broker refuses the change
-        return {}
+        return Forecast()
     except KafkaError:
         return None
-    return deletion
+    return forecast
 
 
 async def topics_of(admin: Admin, resource: ConfigResource) -> Sequence[TopicInfo]:
@@ -102,7 +124,11 @@ def retention_after(
     groups = required_in(entries)
     if resource.type is ResourceType.TOPIC and REQUIRED_GROUPS in changes:
         groups = parse_groups(stored_form(REQUIRED_GROUPS, changes[REQUIRED_GROUPS] or ""))
-    return Retention.of(_DEFAULTS | {name: value for name, value in values.items() if value is not None}, groups)
+    has_own_size = _BYTES in entries and entries[_BYTES].source is ConfigSource.TOPIC
+    if resource.type is ResourceType.TOPIC and _BYTES in changes:
+        has_own_size = changes[_BYTES] is not None
+    known = {name: value for name, value in values.items() if value is not None}
+    return Retention.of(_DEFAULTS | known, groups, has_own_size=has_own_size)
 
 
 def value_after(
@@ -127,58 +153,61 @@ def value_after(
     return None
 
 
-async def _find_deletion(
-    admin: Admin, topics: Sequence[TopicInfo], old: Retention, new: Retention, now_ms: int
-) -> Deletion:
+async def _add_deletion(
+    admin: Admin, forecast: Forecast, topics: Sequence[TopicInfo], old: Retention, new: Retention, now_ms: int
+) -> None:
     starts_compaction = new.is_compacted and not old.is_compacted
     expires_sooner = new.age_ms < old.age_ms or bool(old.required_groups - new.required_groups)
-    if not (starts_compaction or expires_sooner or new.size_bytes < old.size_bytes):
-        return {}
+    spares_fewer = new.size_bytes != _UNLIMITED and bool(old.spared_groups - new.spared_groups)
+    shrinks = new.size_bytes < old.size_bytes or spares_fewer
+    if not (starts_compaction or expires_sooner or shrinks):
+        return
     await admin.cluster.load_topics(topic.name for topic in topics)
     rows = await measure_without_commits(admin.cluster, partitions_of(topics))
-    unavailable = dict.fromkeys(row.partition for row in rows if not row.is_available)
+    forecast.offsets |= dict.fromkeys(row.partition for row in rows if not row.is_available)
     logs = {row.partition: row.stored for row in rows if row.stored}
     if starts_compaction:  # any record may have a successor with its key
-        return {**unavailable, **logs}
-    found: list[Mapping[TopicPartition, range]] = []
-    if expires_sooner and new.age_ms < now_ms:
-        found.append(await _find_expiring(admin, logs, old, new, now_ms))
-    if new.size_bytes < old.size_bytes:
-        found.append(await _find_excess(admin, logs, new.size_bytes))
-    longest = {partition: max((one[partition] for one in found), key=len, default=range(0)) for partition in logs}
-    return {**unavailable, **{partition: offsets for partition, offsets in longest.items() if offsets}}
+        forecast.add(logs)
+        return
+    if expires_sooner and new.age_ms < now_ms and (expiring := await _find_expiring(admin, logs, old, new, now_ms)):
+        forecast.add(expiring)
+        forecast.has_expiring = True
+    if shrinks:
+        await _add_excess(admin, forecast, logs, new)
 
 
 async def _find_expiring(
     admin: Admin, logs: Mapping[TopicPartition, range], old: Retention, new: Retention, now_ms: int
 ) -> dict[TopicPartition, range]:
-    """Return the offsets that a shorter `retention.ms`, or the removal of a required group, deletes."""
+    """Return the offsets that a shorter `retention.ms`, or the removal of a required group, soon deletes."""
     partitions = list(logs)
     first = await available_offsets(admin.cluster, partitions, 0)  # compaction may have removed the start offset
-    recent = await available_offsets(admin.cluster, partitions, now_ms - new.age_ms)
+    recent = await available_offsets(admin.cluster, partitions, now_ms + SOON_MS - new.age_ms)
+    future = await available_offsets(admin.cluster, partitions, now_ms + SOON_MS)
     kept_after = await _first_unread(admin, new.required_groups, partitions)
     kept_before = {} if new.age_ms < old.age_ms else await _first_unread(admin, old.required_groups, partitions)
     expiring = {}
     for partition, log in logs.items():
         start = max(log.start, first.get(partition, -1), kept_before.get(partition, -1))
-        first_recent = recent[partition] if recent.get(partition, -1) >= 0 else log.stop
-        expiring[partition] = range(start, min(log.stop, first_recent, kept_after[partition]))
+        first_recent = recent.get(partition, -1)
+        # A record from the future keeps nothing, because a broker then goes by the age of the segment's file.
+        if first_recent < 0 or first_recent == future.get(partition):
+            first_recent = log.stop
+        if offsets := range(start, min(log.stop, first_recent, kept_after[partition])):
+            expiring[partition] = offsets
     return expiring
 
 
-async def _find_excess(
-    admin: Admin, logs: Mapping[TopicPartition, range], limit_bytes: int
-) -> dict[TopicPartition, range]:
-    """Estimate the offsets that do not fit a size, as if a log's records were equally large.
-
-    If the user may not read a log's size, none of its records is known to fit.
-    """
+async def _add_excess(admin: Admin, forecast: Forecast, logs: Mapping[TopicPartition, range], new: Retention) -> None:
+    """Add the logs that exceed the size limit. If the user may not read a log's size, it is not known to fit."""
     sizes = await leader_sizes(admin, list(logs))
-    excess = {}
+    kept = await _first_unread(admin, new.spared_groups, list(logs))
     for partition, log in logs.items():
-        fitting = len(log) * limit_bytes // max(1, sizes.get(partition, _UNLIMITED))
-        excess[partition] = range(log.start, log.stop - fitting)
-    return excess
+        excess_bytes = sizes[partition] - new.size_bytes if partition in sizes else None
+        offsets = range(log.start, min(log.stop, kept[partition]))
+        if offsets and (excess_bytes is None or excess_bytes > 0):
+            forecast.add({partition: offsets})
+            forecast.excess_bytes = total([forecast.excess_bytes, excess_bytes])
 
 
 async def _first_unread(

@@ -5,8 +5,9 @@
 
 import asyncio
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from decimal import Decimal
 from typing import Final
 
 from ottla.acls import Acl, Permission
@@ -15,12 +16,13 @@ from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
+from ottla.client.security.sasl import SaslPlain, SaslScram
 from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.config.unexpanded import is_unexpanded
 from ottla.config.validators import PLAUSIBLE_LIMIT_BYTES
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
-from ottla.inputs.doubts import Refusal, doubt, doubt_unless_forced, one_value_each
+from ottla.inputs.doubts import Doubts, Refusal, doubt, doubt_unless_forced, one_value_each
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.security.acl_checks import (
     host_problem,
@@ -37,6 +39,19 @@ TRIM_SETTINGS: Final = ("cleanup.policy", MIRROR)
 _LOOKUP_SECONDS: Final = 5.0
 _MAX_DIGITS: Final = 9
 _USUAL_HOURS_AND_DAYS: Final = (3, 7, 14, 24, 30, 48, 72, 90, 168, 365)
+_TIME_WITH_UNIT: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?([a-z]+)")
+_UNITS_MS: Final = {
+    spelling: milliseconds
+    for spellings, milliseconds in (
+        ("ms", 1),
+        ("s sec second seconds", 1_000),
+        ("m min minute minutes", 60_000),
+        ("h hour hours", 3_600_000),
+        ("d day days", 86_400_000),
+        ("w week weeks", 604_800_000),
+    )
+    for spelling in spellings.split()
+}
 
 _INTERNAL_STATE: Final = {
     OFFSETS_TOPIC: "committed offsets",
@@ -44,6 +59,16 @@ _INTERNAL_STATE: Final = {
     SHARE_GROUP_STATE_TOPIC: "the state of share groups",
     "_schemas": "the registry's schemas, which records need to be decoded",
 }
+
+
+@contextmanager
+def as_one_doubt() -> Iterator[None]:
+    """Report all doubts of a block together at its end, because a user who confirms one of them confirms them all."""
+    problems: list[str] = []
+    with Doubts(problems.append).applied():
+        yield
+    if problems:
+        doubt("; ".join(problems))
 
 
 def parse_principal(text: str) -> str:
@@ -69,10 +94,11 @@ async def check_acls(admin: Admin, acls: Sequence[Acl]) -> None:
             if problem := problem or await _unmatched_principal(admin, acl.principal):
                 doubt_unless_forced(f"the denial would never match: {problem}")
     problems = problems_among(acls)
-    for acl in acls:
-        for problem in problems(acl):
-            if problem != principal_problem(acl.principal) or await _unmatched_principal(admin, acl.principal):
-                doubt(f"an ACL may never match: {problem}")
+    with as_one_doubt():
+        for acl in acls:
+            for problem in problems(acl):
+                if problem != principal_problem(acl.principal) or await _unmatched_principal(admin, acl.principal):
+                    doubt(f"an ACL may never match: {problem}")
 
 
 async def _unmatched_principal(admin: Admin, principal: str) -> str | None:
@@ -84,14 +110,15 @@ async def _unmatched_principal(admin: Admin, principal: str) -> str | None:
     problem = principal_problem(principal)
     kind, _, name = principal.partition(":")
     with suppress(KafkaError):
-        if problem and kind == "User" and await _is_user(admin, name):
+        if problem and kind == "User" and await is_user(admin, name):
             return None
         if kind.strip().lower() != "user" and await _has_custom_principals(admin):
             return None
     return problem
 
 
-async def _is_user(admin: Admin, name: str) -> bool:
+async def is_user(admin: Admin, name: str) -> bool:
+    """Return whether a SCRAM user exists. Raises `KafkaError`."""
     return isinstance((await admin.users.scram_credentials([name])).get(name), list)
 
 
@@ -104,8 +131,17 @@ async def _has_custom_principals(admin: Admin) -> bool:
 async def check_user_name(admin: Admin, name: str) -> None:
     """Require --force for a mistyped name: it would create a second user and leave the old password valid."""
     problem = user_problem(name)
-    if problem and not await _is_user(admin, name):
+    if problem and not await is_user(admin, name):
         doubt_unless_forced(problem)
+
+
+def check_not_own_user(admin: Admin, names: Collection[str], mechanism: str | None = None) -> None:
+    """Doubt deleting the password with which this client has logged in. Without a `mechanism`, all passwords go."""
+    login = admin.cluster.settings.connection.authenticate
+    if not isinstance(login, SaslScram | SaslPlain) or login.username not in names:
+        return
+    if mechanism is None or (isinstance(login, SaslScram) and login.mechanism == mechanism):
+        doubt(f"you are logged in as {login.username}, so you lock yourself out; ask another administrator to do this")
 
 
 def check_password(password: str) -> None:
@@ -151,11 +187,16 @@ def check_topic_settings(topic: str, changes: Mapping[str, str | None]) -> None:
 
 
 def collect_settings(pairs: Iterable[tuple[str, str]], unset: Collection[str] = ()) -> dict[str, str]:
-    """Return the settings that a person has typed. Raises `Refusal` if one setting is given two different values.
+    """Return the settings that a person has typed. Raises `Refusal` for two values, or a time with a unit.
 
     `unset` has the names that the same command unsets.
     """
     settings = one_value_each((name, stored_form(name, text)) for name, text in pairs)
+    for name, text in settings.items():
+        found = _TIME_WITH_UNIT.fullmatch(text.strip().lower())
+        if name.endswith(".ms") and found and found[2] in _UNITS_MS:
+            milliseconds = round(Decimal(found[1]) * _UNITS_MS[found[2]])
+            raise Refusal(f"{name} takes a number of milliseconds; for {text.strip()}, write {milliseconds}")
     if both := settings.keys() & unset:
         raise Refusal(f"{min(both)} is both set and unset; do only one of them")
     return settings
@@ -179,13 +220,7 @@ async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str
 
 
 def check_retention(settings: Mapping[str, str | None]) -> None:
-    """Doubt the limits of a new topic that were probably meant in a larger unit."""
-    if problems := limits_in_wrong_units(settings):
-        doubt("; ".join(problems))
-
-
-def limits_in_wrong_units(settings: Mapping[str, str | None]) -> list[str]:
-    """Describe each limit that was probably meant in a larger unit, since the broker soon deletes what exceeds it."""
+    """Doubt each limit that was probably meant in a larger unit, since the broker soon deletes what exceeds it."""
     problems = []
     for name, text in settings.items():
         if not (text := (text or "").strip()).isdecimal() or len(text) > _MAX_DIGITS:
@@ -195,7 +230,8 @@ def limits_in_wrong_units(settings: Mapping[str, str | None]) -> list[str]:
             problems.append(f"{name}={text} counts milliseconds, so it deletes records after {number / 1000:g} seconds")
         if what == "retention.bytes" and number < PLAUSIBLE_LIMIT_BYTES:
             problems.append(f"{name}={text} keeps less than 1 MiB")
-    return problems
+    if problems:
+        doubt("; ".join(problems))
 
 
 def _is_in_larger_unit(number: int) -> bool:

@@ -4,25 +4,37 @@ from collections.abc import Mapping
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource, ResourceType
-from ottla.client.admin.impact import Impact, impact_of_settings
+from ottla.client.admin.impact import impact_of_settings
 from ottla.client.admin.losses import count_loss
-from ottla.client.admin.retention import find_deletion
-from ottla.client.admin.rules import check_group_names, limits_in_wrong_units
+from ottla.client.admin.retention import SOON_MS, Forecast, find_deletion
+from ottla.client.admin.rules import as_one_doubt, check_group_names, check_retention
+from ottla.inputs.doubts import doubt
 
 
 async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], now_ms: int) -> None:
     """Doubt a change that deletes records, harms a required group or has a limit in the wrong unit.
 
-    These are reported as one doubt, because a user who confirms one of them confirms them all.
     None in `changes` stands for the default.
     """
-    if resource.type is ResourceType.TOPIC:
-        await check_group_names(admin, resource.name, changes)
-    harms = limits_in_wrong_units(changes)
-    deletion = await find_deletion(admin, resource, changes, now_ms)
-    if deletion is None:
-        harms.append("the change may delete records permanently, and whether it does could not be checked")
-    elif deletion:
-        harms.append(f"the change permanently deletes {(await count_loss(admin, deletion)).describe()}")
-    harms += (await impact_of_settings(admin, resource, changes)).harms
-    Impact(harms).check()
+    with as_one_doubt():
+        if resource.type is ResourceType.TOPIC:
+            await check_group_names(admin, resource.name, changes)
+        check_retention(changes)
+        forecast = await find_deletion(admin, resource, changes, now_ms)
+        if forecast is None:
+            doubt("the change may delete records permanently, and whether it does could not be checked")
+        elif forecast.offsets:
+            doubt(await _describe(admin, forecast))
+        (await impact_of_settings(admin, resource, changes)).check()
+
+
+async def _describe(admin: Admin, forecast: Forecast) -> str:
+    clauses = [f"the change permanently deletes {(await count_loss(admin, forecast.offsets)).describe()}"]
+    if forecast.has_expiring:
+        clauses.append(f"the count includes what expires in the next {SOON_MS // 60_000} minutes")
+    if forecast.excess_bytes:
+        clauses.append(
+            f"the size limit takes only the oldest {forecast.excess_bytes:,} bytes at most, but the broker does not "
+            "say how many records those hold"
+        )
+    return "; ".join(clauses)

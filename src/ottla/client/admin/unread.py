@@ -4,7 +4,7 @@ The counts are of offsets, so like lag they include transaction markers and comp
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -14,9 +14,9 @@ from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import (
     GroupLag,
     PartitionLag,
-    count_uncommitted,
     measure_whole_topics,
     measure_without_commits,
+    without_position,
 )
 from ottla.client.admin.share_groups import ShareOffset
 from ottla.client.admin.sizes import partitions_of
@@ -25,6 +25,7 @@ from ottla.client.network.metadata import TopicInfo, topic_info
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import KafkaError, UnsupportedVersion
 from ottla.health.lag import sum_lags
+from ottla.inputs.wording import count_text
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
@@ -54,12 +55,17 @@ class GroupProgress(NamedTuple):
     """What a group's lag leaves out."""
 
     unread: int | None
-    """The lag, plus all records of the partitions that require the group and in which it has no commit."""
+    """The lag, plus all records of the `awaited` partitions."""
     awaited: dict[TopicPartition, PartitionLag]
-    """Those partitions, each with all its records as its lag."""
+    """The partitions without a position that the group will read from the start, each with all its records as its lag.
+
+    A group does so in a topic that requires it. A queue does so in any topic, unless it is set up to skip waiting jobs.
+    """
     uncounted: int
     """How many other partitions have no commit. A consumer may start anywhere in them."""
     missed: Mapping[TopicPartition, int]
+    deleted_before_start: int
+    """The deleted offsets of partitions without a position. If there are any, `missed` may be too low."""
 
 
 async def measure_required(admin: Admin, topic: TopicInfo, names: Sequence[str]) -> list[RequiredGroup]:
@@ -76,7 +82,7 @@ async def measure_required(admin: Admin, topic: TopicInfo, names: Sequence[str])
             unread=sum_lags(row.unread for row in rows),
             has_offsets=any(row.committed is not None for row in rows),
             missed=await _count_missed(admin, name, rows, may_be_share=True),
-            deleted_before_start=sum(row.beginning or 0 for row in rows if row.committed is None),
+            deleted_before_start=_count_deleted_before_start(rows),
         )
 
     return await asyncio.gather(*map(measure, names))
@@ -129,23 +135,14 @@ async def measure_all_groups(admin: Admin) -> list[tuple[GroupLag, GroupProgress
     """Return the progress of all groups. The required groups that have never run come last, as `NOT_STARTED`."""
     groups = await admin.groups.list_lags(topic=None)
     required_partitions = await _find_required_partitions(admin, None)
+    unlisted = sorted(required_partitions.keys() - {group.group_id for group in groups})
+    if unlisted and await sees_all_groups(admin):
+        groups += [GroupLag(name, UNKNOWN_TYPE, NOT_STARTED, partitions=()) for name in unlisted]
     progress = await _measure_progress(admin, groups, required_partitions)
-    measured = [(group, progress[group.group_id]) for group in groups]
-
-    unlisted = sorted(required_partitions.keys() - progress.keys())
-    if unlisted and await _sees_all_groups(admin):
-        partitions = [partition for name in unlisted for partition in required_partitions[name]]
-        rows = await measure_without_commits(admin.cluster, partitions)
-        backlogs = {row.partition: row._replace(lag=row.unread) for row in rows}
-        for name in unlisted:
-            awaited = {partition: backlogs[partition] for partition in required_partitions[name]}
-            unread = sum_lags(row.lag for row in awaited.values())
-            group = GroupLag(name, UNKNOWN_TYPE, NOT_STARTED, partitions=())
-            measured.append((group, GroupProgress(unread, awaited, uncounted=0, missed={})))
-    return measured
+    return [(group, progress[group.group_id]) for group in groups]
 
 
-async def _sees_all_groups(admin: Admin) -> bool:
+async def sees_all_groups(admin: Admin) -> bool:
     """Without Describe on the cluster, a group that is not listed may well exist and have read everything."""
     request = DescribeClusterRequest(include_cluster_authorized_operations=True)
     try:
@@ -158,21 +155,46 @@ async def _sees_all_groups(admin: Admin) -> bool:
 async def _measure_progress(
     admin: Admin, groups: Sequence[GroupLag], required_partitions: Mapping[str, Sequence[TopicPartition]]
 ) -> dict[str, GroupProgress]:
-    async def measure(group: GroupLag) -> GroupProgress:
-        awaited: dict[TopicPartition, PartitionLag] = {}
-        if group.error is None:
-            awaited = await _measure_awaited(admin, group, required_partitions.get(group.group_id, ()))
-        committed = [row for row in group.partitions if row.committed is not None]
-        topics = set(group.topics)
-        counted = sum(partition.topic in topics for partition in awaited)
+    """Look up further offsets only where a count depends on them, and for all groups at once."""
+    missed = {group.group_id: await count_missed(admin, group, group.partitions) for group in groups}
+    lacking = {group.group_id: without_position(admin.cluster, group.partitions) for group in groups}
+    awaited: dict[str, set[TopicPartition]] = {}
+    wanted: dict[str, set[TopicPartition]] = {}
+    for group in groups:
+        name = group.group_id
+        committed = {row.partition for row in group.partitions if row.committed is not None}
+        awaited[name] = set() if group.error else set(required_partitions.get(name, ())) - committed
+        if group.group_type == SHARE:
+            awaited[name] |= lacking[name]
+        wanted[name] = awaited[name] | lacking[name] if any(missed[name].values()) else awaited[name]
+    logs = await _measure_logs(admin, set().union(*wanted.values()))
+
+    def progress_of(group: GroupLag) -> GroupProgress:
+        name = group.group_id
+        rows = {key: logs[key] for key in wanted[name]} | {row.partition: row for row in group.partitions}
+        backlogs = {key: rows[key]._replace(lag=rows[key].unread) for key in sorted(awaited[name])}
+        counted = [row for row in rows.values() if row.committed is not None or row.partition in backlogs]
         return GroupProgress(
-            unread=sum_lags(row.lag for row in (*committed, *awaited.values())),
-            awaited=awaited,
-            uncounted=count_uncommitted(admin.cluster, group.partitions) - counted,
-            missed=await count_missed(admin, group, group.partitions),
+            unread=sum_lags(row.unread for row in counted),
+            awaited=backlogs,
+            uncounted=len(lacking[name] - awaited[name]),
+            missed=missed[name],
+            deleted_before_start=_count_deleted_before_start(rows.values()),
         )
 
-    return {group.group_id: await measure(group) for group in groups}
+    return {group.group_id: progress_of(group) for group in groups}
+
+
+async def _measure_logs(admin: Admin, partitions: set[TopicPartition]) -> dict[TopicPartition, PartitionLag]:
+    """Return a row without a commit for each partition. After a failure, the partitions count as unavailable."""
+    rows = [PartitionLag(key, None, None, None, None) for key in partitions]
+    with suppress(KafkaError):
+        rows = await measure_without_commits(admin.cluster, list(partitions))
+    return {row.partition: row for row in rows}
+
+
+def _count_deleted_before_start(rows: Iterable[PartitionLag]) -> int:
+    return sum(row.beginning or 0 for row in rows if row.committed is None)
 
 
 async def _find_required_partitions(admin: Admin, topic: str | None) -> dict[str, list[TopicPartition]]:
@@ -198,19 +220,6 @@ async def _find_required_partitions(admin: Admin, topic: str | None) -> dict[str
         for group_id in required_in(settings):
             partitions.setdefault(group_id, []).extend(partitions_of([readable[name]]))
     return partitions
-
-
-async def _measure_awaited(
-    admin: Admin, group: GroupLag, partitions: Sequence[TopicPartition]
-) -> dict[TopicPartition, PartitionLag]:
-    """Count the records in those of the partitions in which the group has no commit."""
-    committed = {row.partition for row in group.partitions if row.committed is not None}
-    awaited = {key: PartitionLag(key, None, None, None, None) for key in partitions if key not in committed}
-    if awaited:
-        with suppress(KafkaError):  # the counts then stay unknown
-            rows = await admin.groups.lag(group.group_id, awaited)
-            awaited |= {row.partition: row._replace(lag=row.unread) for row in rows if row.partition in awaited}
-    return awaited
 
 
 async def count_missed(
@@ -248,6 +257,14 @@ def may_be_markers(missed: Mapping[TopicPartition, int]) -> bool:
 def certainly_missed(missed: Mapping[TopicPartition, int]) -> int:
     """Return the sum of the counts, or 0 if they may all be transaction markers."""
     return 0 if may_be_markers(missed) else sum(missed.values())
+
+
+def describe_partial_count(deleted_before_start: int) -> str:
+    """Say why a count of missed records may be too low. The group may also have begun after those deletions."""
+    return (
+        f"the count of missed records is partial: it leaves out up to {count_text(deleted_before_start, 'record')} "
+        "deleted from partitions in which the group has no position"
+    )
 
 
 async def share_offsets(admin: Admin, group: GroupDescription | None) -> Mapping[TopicPartition, ShareOffset]:

@@ -17,6 +17,7 @@ _log = logging.getLogger("ottla.console")
 
 async def _serve(link: BrokerLink) -> None:
     gc.set_threshold(20_000)  # pages allocate several objects per partition, and almost no cycles
+    _log.setLevel(logging.INFO)  # the broker applies its own level
     call = partial(link.call, timeout=None)
     settings = console_settings(await call("target"), link)
     console = Console(settings)

@@ -20,6 +20,7 @@ def console_settings(target: ConsoleTarget, link: BrokerLink) -> ConsoleSettings
         list_clients=partial(link.call, "clients"),
         listeners=listeners,
         registry=None if target.registry_url is None else _own_registry(target.registry_url),
+        allows_anonymous=target.allows_anonymous,
     )
 
 

@@ -147,6 +147,7 @@ async def _chunks(
     decoder = selection.decoder_of(visit) if needs_fields else Decoder()
     lines, size, due, is_first = [output.heading], 0, 0.0, True
     async for run, record, fields in examine_all(visit.admin.cluster, ranges, search, decoder, unexamined):
+        await visit.session.allow_work()
         if fields is not None:
             lines.append(await output.line(run.partition, record, fields))
             size += len(lines[-1])

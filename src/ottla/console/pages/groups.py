@@ -10,7 +10,7 @@ from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.impact import impact_of_deleting, impact_of_forgetting
 from ottla.client.admin.lag import measure_whole_topics
 from ottla.client.admin.lag_causes import CauseKind, find_causes
-from ottla.client.admin.offset_reset import ResetPlan, ResetRefused, apply_reset, plan_reset
+from ottla.client.admin.offset_reset import GroupMoved, GroupPositions, ResetPlan, ResetRefused, apply_reset, plan_reset
 from ottla.client.admin.unread import NOT_STARTED, UNKNOWN_TYPE, may_be_markers, measure_in_detail, measure_topics_of
 from ottla.client.requests.positions import RESET, parse_position
 from ottla.console.forms import Form, FormField, run_form
@@ -85,6 +85,8 @@ async def offsets(visit: Visit) -> Response:
         causes=[cause for cause in causes if cause.kind is not CauseKind.BLOCKED],  # a blockage has its own message
         missed=progress.missed,
         may_be_markers=may_be_markers(progress.missed),
+        deleted_before_start=progress.deleted_before_start,
+        awaited=sum(row.lag or 0 for row in progress.awaited.values()),
         uncommitted=progress.uncounted,
         unavailable=sum(not row.is_available for row in rows),
         ages=await time_lags(visit.admin, table.rows, visit.now_ms),
@@ -97,24 +99,40 @@ async def members(visit: Visit) -> Response:
 
 
 async def reset(visit: Visit) -> Response:
-    """Preview a reset, then commit exactly the previewed offsets."""
+    """Preview a reset, then commit exactly the previewed offsets. If the group has moved, show a new preview."""
     group = await _describe(visit)
     is_share = bool(visit.text("share"))
+    plan = problem = None
     if visit.is_post:
-        results = await apply_reset(visit.admin, group.group_id, _parse_plan(visit.text("plan")), is_share=is_share)
-        if failed := [f"{partition}: {error}" for partition, error in results.items() if error is not None]:
-            raise Rejected(f"{len(failed)} of {len(results)} offsets were not reset. {failed[0]}")
-        return visit.redirect(_home(visit), "The offsets were reset.")
+        try:
+            return await _apply(visit, is_share=is_share)
+        except GroupMoved:
+            problem = explain(Rejected("The group has moved since the preview. Check this new one.", 409))
     try:
-        plan, problem = await _preview(visit, is_share=is_share), None
+        plan = await _preview(visit, is_share=is_share)
     except _INVALID_INPUT as error:
-        plan, problem = None, explain(error)
+        problem = explain(error)
     changes = [] if plan is None else plan.changes
     if plan is not None:
         plan.impact.check()  # above the preview, whose button confirms it
-    offsets = " ".join(f"{change.row.partition}:{change.offset}" for change in changes)
-    table = paginate(visit, changes)
-    return visit.render("reset.html", group=group, table=table, plan=plan, offsets=offsets, problem=problem)
+    status = problem.status if problem is not None and visit.is_post else 200
+    return visit.render(
+        "reset.html",
+        status,
+        group=group,
+        table=paginate(visit, changes),
+        plan=plan,
+        plan_text=plan and _format_plan(plan),
+        problem=problem,
+    )
+
+
+async def _apply(visit: Visit, *, is_share: bool) -> Response:
+    offsets, positions = _parse_plan(visit.text("plan"))
+    results = await apply_reset(visit.admin, visit.text("id"), offsets, positions, is_share=is_share)
+    if failed := [f"{partition}: {error}" for partition, error in results.items() if error is not None]:
+        raise Rejected(f"{len(failed)} of {len(results)} offsets were not reset. {failed[0]}")
+    return visit.redirect(_home(visit), "The offsets were reset.")
 
 
 async def _preview(visit: Visit, *, is_share: bool) -> ResetPlan | None:
@@ -134,15 +152,21 @@ async def _preview(visit: Visit, *, is_share: bool) -> ResetPlan | None:
     return await plan_reset(visit.admin, visit.text("id"), target, topics, partitions, is_share=is_share)
 
 
-def _parse_plan(text: str) -> dict[TopicPartition, int]:
-    plan = {}
-    for item in text.split():
+def _format_plan(plan: ResetPlan) -> str:
+    offsets = [f"{change.row.partition}:{change.offset}" for change in plan.changes]
+    return " ".join([plan.positions.digest, str(plan.positions.finished_jobs), *offsets])
+
+
+def _parse_plan(text: str) -> tuple[dict[TopicPartition, int], GroupPositions]:
+    if len(text.split()) < 3:
+        raise Rejected("Preview the reset first.")
+    digest, finished_jobs, *items = text.split()
+    offsets = {}
+    for item in items:
         name, _, offset = item.rpartition(":")
         topic, _, partition = name.rpartition("-")
-        plan[TopicPartition(topic, parse_integer("plan", partition))] = parse_integer("plan", offset, 0, INT64_MAX)
-    if not plan:
-        raise Rejected("Preview the reset first.")
-    return plan
+        offsets[TopicPartition(topic, parse_integer("plan", partition))] = parse_integer("plan", offset, 0, INT64_MAX)
+    return offsets, GroupPositions(digest, parse_integer("plan", finished_jobs, 0, INT64_MAX))
 
 
 async def forget(visit: Visit) -> Response:
@@ -171,7 +195,7 @@ async def _describe_waiting_jobs(visit: Visit, queue: str) -> str:
     waiting: Counter[str] = Counter()
     for row in await measure_whole_topics(visit.admin.cluster, queue, ()):
         waiting[row.partition.topic] += row.unread or 0
-    counts = [f"{count_text(count, 'waiting job')} in {topic}" for topic, count in waiting.most_common() if count]
+    counts = [f"up to {count_text(count, 'waiting job')} in {topic}" for topic, count in waiting.most_common() if count]
     if not counts:
         return ""
     return f"The queue has {some(counts)}. This may discard the chosen topic's waiting jobs, so that they never run."

@@ -12,7 +12,7 @@ from ottla.client.network.metadata import TopicInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.registry.errors import RegistryError
 from ottla.console.editing import ENCODINGS, parse_bytes
-from ottla.console.forms import Form, FormField, encode_fields, parse_pairs, run_form
+from ottla.console.forms import ANYWAY, Form, FormField, encode_fields, parse_pairs, run_form
 from ottla.console.pages import selection
 from ottla.console.pages.topics import check_not_mirror
 from ottla.console.queries.writing import ChosenSchema, stored_schema, subject_schema
@@ -76,9 +76,9 @@ async def produce(visit: Visit) -> Response:
     schemas = {part: await _schemas_for(visit, topic, part, sample.with_schema.get(part)) for part in ("key", "value")}
 
     async def submit() -> Response:
-        encoded = encode_fields(visit, {part: partial(_encode, visit, part, schemas[part]) for part in schemas})
+        encoders = {part: partial(_encode, visit, part, schemas[part]) for part in schemas}
+        encoded = encode_fields(visit, {**encoders, ANYWAY.name: partial(check_written_by_hand, topic.name)})
         headers = tuple((name, text.encode()) for name, text in parse_pairs("Headers", visit.text("headers")))
-        check_written_by_hand(topic.name)
         return await send(visit, topic, encoded["key"], encoded["value"], headers)
 
     fields = [

@@ -19,7 +19,7 @@ from ottla.console.pages import selection
 from ottla.console.pages.topics import render_topic
 from ottla.console.problems import Rejected, explain
 from ottla.console.queries.browsing import Found, RecordRow, Search, browse, write_of
-from ottla.console.queries.letters import find_finished, is_receipt
+from ottla.console.queries.letters import find_finished, is_mark, is_receipt
 from ottla.console.queries.outcomes import Outcome, Outcomes, Write, find_outcomes
 from ottla.console.queries.writing import stored_schema
 from ottla.console.tables import PAGE_ROWS
@@ -187,6 +187,7 @@ async def show(visit: Visit) -> Response:
         outcome=next(iter(outcomes.values()), None),
         failure=failure_of(record),
         is_receipt=is_receipt(record),
+        is_mark=is_mark(record),
         is_finished=bool(await find_finished(visit.admin, letters)),
         line=_line_to_copy(partition, record),
         view=view,

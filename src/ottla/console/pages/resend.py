@@ -18,6 +18,7 @@ from ottla.console.queries.outcomes import Outcome, Outcomes, find_outcomes
 from ottla.console.queries.writing import stored_schema
 from ottla.console.resending import Phase, ResendPlan
 from ottla.console.visit import Visit, url
+from ottla.inputs.doubts import doubt
 from ottla.model import IsolationLevel
 from ottla.records.record import Headers
 from ottla.search.decoding import may_name_schema
@@ -26,7 +27,6 @@ from ottla.search.parts import Part
 
 PATIENCE_SECONDS: Final = 1.0
 """How long a request waits for a job, so that a short one needs no page of progress."""
-_ALLOW_RAW: Final = FormField("allow_raw", "Send it even if it has no schema and the topic has one", "checkbox")
 
 
 async def one(visit: Visit) -> Response:
@@ -50,8 +50,8 @@ async def one(visit: Visit) -> Response:
         )
         value, headers = None if visit.text("tombstone") else edited["value"], edited["headers"]
         is_raw = value is not None and not may_name_schema(value, headers, is_key=False)
-        if is_raw and not visit.text(_ALLOW_RAW.name) and await selection.has_schema(visit, target.name):
-            raise InvalidFields({_ALLOW_RAW.name: f"{target.name} has a schema, so its consumers may fail on this."})
+        if is_raw and await selection.has_schema(visit, target.name):
+            doubt(f"{target.name} has a schema and this value has none, so its consumers may fail on it")
         # The record's producer may hash keys in another way than ours, as librdkafka does.
         stays = target.name == source.name and edited["key"] == record.key
         return await produce.send(
@@ -70,7 +70,7 @@ async def one(visit: Visit) -> Response:
             FormField("headers", "Headers", "note", hint="They are too many to edit, and are sent as stored.")
         )
     hint = f"Leave empty to stay in partition {run.partition.partition}. With another topic or key, the key decides."
-    fields += [produce.PARTITION._replace(hint=hint), *([_ALLOW_RAW] if visit.settings.registry else [])]
+    fields.append(produce.PARTITION._replace(hint=hint))
     subject = f"{source.name}, partition {run.partition.partition}, offset {record.offset}"
     back = url(visit.path.removesuffix("/resend"))
     replayed = "" if visit.is_post else await replay_warning(visit.admin, run.partition, record)

@@ -6,7 +6,14 @@ from starlette.responses import Response
 
 from ottla.acls import CLUSTER_NAME, WILDCARD, Acl, AclFilter, Operation, Pattern, Permission, Resource
 from ottla.client.admin.controller import only
-from ottla.client.admin.rules import check_acls, check_password, check_user_name, parse_principal
+from ottla.client.admin.rules import (
+    check_acls,
+    check_not_own_user,
+    check_password,
+    check_user_name,
+    is_user,
+    parse_principal,
+)
 from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
@@ -23,28 +30,42 @@ async def users(visit: Visit) -> Response:
 
 
 async def set_user(visit: Visit) -> Response:
+    """Create a user, or change the password of the user that the address names. A broker has one request for both."""
+    existing = visit.request.query_params.get("name", "")
+
     async def submit() -> Response:
-        name, password = visit.text("name"), visit.text("password")
+        name, password = existing or visit.text("name"), visit.text("password")
         check_password(password)
+        exists = await is_user(visit.admin, name)
+        if exists and not existing:
+            raise Rejected(f"The user {name} already exists. To replace its password, use “Change password”.", 409)
+        if existing and not exists:
+            raise Rejected(f"There is no user {name}.", 404)
         await check_user_name(visit.admin, name)
         await visit.admin.users.set_password(name, password)
-        return visit.redirect("/users", f"Saved the password of {name}.")
+        return visit.redirect("/users", f"Saved the password of {name}." if existing else f"Created user {name}.")
 
-    fields = [
-        FormField("name", "User name", value=visit.text("name"), is_required=True),
-        FormField("password", "Password", "password", hint="For SCRAM-SHA-256 and SCRAM-SHA-512.", is_required=True),
-    ]
-    return await run_form(visit, Form("Save user", "/users", fields), submit)
+    password = FormField(
+        "password", "Password", "password", hint="For SCRAM-SHA-256 and SCRAM-SHA-512.", is_required=True
+    )
+    if existing:
+        return await run_form(visit, Form("Change password", "/users", [password], existing), submit)
+    fields = [FormField("name", "User name", is_required=True), password]
+    return await run_form(visit, Form("Create user", "/users", fields), submit)
 
 
 async def delete_user(visit: Visit) -> Response:
     name = visit.text("name")
 
     async def submit() -> Response:
+        check_not_own_user(visit.admin, [name])
         await visit.admin.users.delete(name)
         return visit.redirect("/users", f"Deleted user {name}.")
 
-    warning = "The user can no longer log in or use the console. Open client connections and the user's ACLs remain."
+    connections = "Ottla closes the user's open connections"
+    if visit.health.without_report:
+        connections += ", but Apache Kafka does not"
+    warning = f"The user can no longer log in or use the console. {connections}. The user's ACLs are kept."
     return await run_form(visit, Form("Delete user", "/users", (), name, warning), submit)
 
 
@@ -53,7 +74,9 @@ async def acls(visit: Visit) -> Response:
         found = sorted(await visit.admin.acls.describe())
     except SecurityDisabled:
         return visit.render("acls.html", table=None)
-    table = paginate(visit, search(visit, found, _describe), "principal", "name")
+    principals = (f"User:{visit.text('user')}", f"User:{WILDCARD}")
+    shown = [acl for acl in found if not visit.text("user") or acl.principal in principals]
+    table = paginate(visit, search(visit, shown, _describe), "principal", "name")
     # As in `acls list`, a stored denial that has no effect is always marked.
     problems = problems_among(acl for acl in found if acl.permission is Permission.ALLOW)
     return visit.render("acls.html", table=table, problems=problems)

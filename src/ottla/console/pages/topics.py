@@ -17,6 +17,7 @@ from ottla.client.admin.losses import loss_of_topic
 from ottla.client.admin.retention import can_delete_records, value_after
 from ottla.client.admin.rules import (
     TRIM_SETTINGS,
+    as_one_doubt,
     check_group_names,
     check_new_topic,
     check_not_internal,
@@ -32,11 +33,10 @@ from ottla.client.admin.topic_settings import mirror_source, required_groups, so
 from ottla.client.admin.unread import measure_required
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
-from ottla.config.required_groups import stored_form
 from ottla.config.setting import Scope
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.console.formats import UNKNOWN, duration
-from ottla.console.forms import ANYWAY, Form, FormField, parse_pairs, run_form
+from ottla.console.forms import Form, FormField, is_confirmed, parse_pairs, run_form
 from ottla.console.problems import Rejected
 from ottla.console.queries.lag import list_groups
 from ottla.console.queries.partitions import all_topics, describe_partitions
@@ -158,9 +158,9 @@ async def edit_setting(visit: Visit) -> Response:
     back = url(f"/topics/{topic}/settings")
 
     async def submit() -> Response:
-        value = None if visit.form.get("reset") else stored_form(name, visit.text("value").strip())
+        value = None if visit.form.get("reset") else collect_settings([(name, visit.text("value").strip())])[name]
         check_topic_settings(topic, {name: value})
-        if not visit.form.get(ANYWAY.name):  # the visitor has seen the counts
+        if not is_confirmed(visit):  # the visitor has seen the counts
             await check_change(visit.admin, ConfigResource.topic(topic), {name: value}, visit.now_ms)
         await visit.admin.alter_configs({ConfigResource.topic(topic): {name: value}})
         return await _changed(visit, back, f"Saved {name}.")
@@ -189,8 +189,9 @@ async def create(visit: Visit) -> Response:
             (key, value.strip()) for key, value in parse_pairs("Settings", visit.text("settings"))
         )
         check_new_topic(name, configs)
-        await check_group_names(visit.admin, name, configs)
-        check_retention(configs)
+        with as_one_doubt():
+            await check_group_names(visit.admin, name, configs)
+            check_retention(configs)
         await visit.admin.create_topic(
             name,
             partitions=visit.integer("partitions", 1) or BROKER_DEFAULT,
@@ -269,17 +270,17 @@ async def delete(visit: Visit) -> Response:
 
 async def _with_loss(visit: Visit, form: Form, topic: TopicInfo) -> Form:
     """Let a form show the topic's records, and the groups that have not read them."""
-    if _is_confirmed(visit, topic.name):  # a count would now delay the deletion, which would take newer records
+    if _has_typed_name(visit, topic.name):  # a count would now delay the deletion, which would take newer records
         return form
     return form._replace(template="topic_loss.html", details={"loss": await loss_of_topic(visit.admin, topic)})
 
 
-def _is_confirmed(visit: Visit, name: str) -> bool:
+def _has_typed_name(visit: Visit, name: str) -> bool:
     return visit.form.get(_CONFIRM.name, "").strip() == name
 
 
 def _check_confirmed(visit: Visit, name: str) -> None:
-    if not _is_confirmed(visit, name):
+    if not _has_typed_name(visit, name):
         raise Rejected("The name does not match. Nothing was deleted.")
 
 

@@ -9,7 +9,7 @@ from ottla.client.admin.transactions import TransactionDescription
 from ottla.console.formats import duration
 from ottla.console.forms import Form, run_form
 from ottla.console.tables import paginate, search
-from ottla.console.visit import INT64_MAX, Visit, parse_integer
+from ottla.console.visit import INT64_MAX, Visit, parse_integer, url
 from ottla.errors import TransactionalIdNotFound
 from ottla.inputs.wording import some
 
@@ -34,18 +34,21 @@ async def index(visit: Visit) -> Response:
 
 async def abort(visit: Visit) -> Response:
     name = visit.text("id")
+    back = url("/groups/offsets", id=visit.text("group")) if visit.text("group") else "/transactions"
 
     async def submit() -> Response:
         await abort_transaction(visit.admin, name, parse_integer("started", visit.text("started"), 0, INT64_MAX))
-        return visit.redirect("/transactions", f"Aborted the transaction of {name}.")
+        return visit.redirect(back, f"Aborted the transaction of {name}.")
 
-    warning = "Its records are discarded, and its producer is fenced and must be restarted."
-    note = _describe_open(await visit.admin.transactions.describe(name), visit)
-    return await run_form(visit, Form("Abort transaction", "/transactions", (), name, warning, note), submit)
-
-
-def _describe_open(found: TransactionDescription, visit: Visit) -> str:
+    found = await visit.admin.transactions.describe(name)
+    form = Form("Abort transaction", back, (), name)
     if found.state != ONGOING or found.start_time_ms is None or str(found.start_time_ms) != visit.text("started"):
-        return "This transaction has already ended."
-    age = duration(max(0, visit.now_ms - found.start_time_ms))
-    return f"It has been open for {age}, and writes to {some(found.partitions) or 'no partition that you may see'}."
+        form = form._replace(note="This transaction has already ended.", is_possible=False)
+    else:
+        age = duration(max(0, visit.now_ms - found.start_time_ms))
+        partitions = some(found.partitions) or "no partition that you may see"
+        form = form._replace(
+            warning="Its records are discarded, and its producer is fenced and must be restarted.",
+            note=f"It has been open for {age}, and writes to {partitions}.",
+        )
+    return await run_form(visit, form, submit)

@@ -25,7 +25,7 @@ from ottla.client.network.cluster import Cluster
 from ottla.client.worker.letters.letter_format import is_letter, letter_id
 from ottla.console.dead_letters import Failure, failure_of
 from ottla.console.formats import PREVIEW_BYTES, ShownContent, preview_cell, preview_part
-from ottla.console.queries.letters import is_receipt
+from ottla.console.queries.letters import is_mark, is_receipt
 from ottla.console.queries.outcomes import Write
 from ottla.errors import RequestTimedOut
 from ottla.model import IsolationLevel, TopicPartition
@@ -86,6 +86,7 @@ class RecordRow(NamedTuple):
     failure: Failure | None
     letter_id: bytes | None
     is_receipt: bool
+    is_mark: bool
 
 
 def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[FieldPath]) -> RecordRow:
@@ -103,6 +104,7 @@ def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[Fie
         failure_of(record),
         letter_id(record) if is_letter(record) else None,
         is_receipt(record),
+        is_mark(record),
     )
 
 

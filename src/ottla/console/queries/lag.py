@@ -24,11 +24,13 @@ class GroupRow(NamedTuple):
     state: str
     topics: list[str]
     lag: int | None
-    """It includes the partitions without a commit whose topic requires the group."""
+    """For a queue or a required group, it includes the partitions without a commit."""
     error: KafkaError | None
     uncommitted: int
     """How many partitions of `topics` the lag leaves out."""
     missed: int
+    deleted_before_start: int
+    """If this is not 0, `missed` may be too low."""
 
 
 async def list_groups(admin: Admin, topic: str | None = None) -> list[GroupRow]:
@@ -49,6 +51,7 @@ async def list_groups(admin: Admin, topic: str | None = None) -> list[GroupRow]:
             one.error,
             progress.uncounted,
             certainly_missed(progress.missed),
+            progress.deleted_before_start,
         )
         for one, progress in measured
     ]

@@ -38,8 +38,7 @@ class Replayed:
     def add(self, partition: TopicPartition, record: Record, *, is_match: bool) -> None:
         """Take a partition's next record. A receipt finishes its letters even if it is no match itself."""
         if (finished := _finished_by(record)) is not None:
-            is_mark = finished == NO_LETTER  # a replay's mark has the form of a receipt, but names no letter
-            self.receipts += is_match and not is_mark
+            self.receipts += is_match and finished != NO_LETTER
             self.letters += self._unfinished.pop(hash((partition, finished)), 0)
         elif is_match and is_letter(record):
             self._unfinished[hash((partition, letter_id(record)))] += 1
@@ -49,6 +48,8 @@ async def replay_warning(admin: Admin, partition: TopicPartition, record: Record
     """Return a warning if one record is a receipt or may be a finished letter, and otherwise an empty string."""
     if is_receipt(record):
         return "This record is the receipt of a replay, and holds no data for a consumer."
+    if is_mark(record):
+        return "This record marks the progress of a replay, and holds no data for a consumer."
     if not is_letter(record):
         return ""
     try:
@@ -95,7 +96,12 @@ async def _finished_among(admin: Admin, letters: Mapping[Place, bytes], logs: Ra
 
 
 def is_receipt(record: Record) -> bool:
-    return _finished_by(record) is not None
+    return _finished_by(record) not in (None, NO_LETTER)
+
+
+def is_mark(record: Record) -> bool:
+    """A replay's mark, such as "started", has the form of a receipt, but names no letter."""
+    return _finished_by(record) == NO_LETTER
 
 
 def _finished_by(record: Record) -> bytes | None:

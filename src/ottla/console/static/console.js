@@ -1,4 +1,5 @@
 // Enhancements for the server-rendered pages. This code never builds HTML from data.
+import { startDrafts } from "./drafts.js";
 import { startLiveUpdates } from "./live.js";
 import { copyText, highlightJson, startSearch, toggleDetails } from "./records.js";
 import { showTimes, toggleLocalTime } from "./times.js";
@@ -43,7 +44,7 @@ function insertExample({ for: name, example, examples }) {
 
 function handleClick(event) {
   if (event.ctrlKey || event.metaKey || event.shiftKey) return;
-  if (event.target.closest("a[href]:not([href^='#'], [download])")) root.classList.add("loading");
+  if (event.target.closest("a[href]:not([href^='#'], [data-download])")) root.classList.add("loading");
   else if (event.target.matches("[data-example]")) insertExample(event.target.dataset);
   else if (event.target.matches("[data-copy]")) copyText(event.target);
   else if (event.target.matches(".expand") || getSelection().isCollapsed) toggleDetails(event.target.closest(".record"));
@@ -55,6 +56,12 @@ function handleSubmit(event) {
   root.classList.add("loading");
 }
 
+// A preview is valid only for the values that it was made from.
+function outdatePreview() {
+  document.querySelector("#apply").disabled = true;
+  document.querySelector("#apply-note").textContent = "You have changed the values. Press Preview first.";
+}
+
 addEventListener("keydown", handleKey);
 addEventListener("click", handleClick);
 addEventListener("submit", handleSubmit);
@@ -63,6 +70,8 @@ addEventListener("pageshow", () => root.classList.remove("loading"));
 document.querySelector("#theme")?.addEventListener("click", toggleTheme);
 document.querySelector("#local-time")?.addEventListener("click", toggleLocalTime);
 document.querySelector("#unencrypted")?.toggleAttribute("hidden", isSecureContext);
+if (document.querySelector("#apply")) document.querySelector("#reset").addEventListener("input", outdatePreview);
+startDrafts();
 showTimes(document);
 highlightJson(document);
 startLiveUpdates();

@@ -42,7 +42,21 @@ async function refresh() {
 
 function startTail(tail) {
   const body = tail.querySelector("tbody");
-  let [next, received, skipped, isPaused] = [tail.dataset.next, 0, 0, false];
+  let [received, skipped, hasGap, isPaused] = [0, 0, false, false];
+
+  // The address holds the position, so that the tail continues there after a reload, after Back and after a new login.
+  function advance({ dataset }) {
+    const next = new URL(dataset.next, location.href).href;
+    if (next !== location.href) history.replaceState(null, "", next);
+    received += Number(dataset.received);
+    skipped += Number(dataset.skipped);
+    hasGap ||= "gap" in dataset;
+    const kept = body.rows.length === MAX_TAIL_ROWS ? ` · keeping the latest ${MAX_TAIL_ROWS} rows` : "";
+    const skips = hasGap ? "an unknown number" : formatNumber(skipped);
+    find("#tail-counts").textContent = `${formatNumber(received)} received · ${skips} skipped${kept}`;
+  }
+
+  advance(tail);
   find("#pause").addEventListener("click", () => {
     isPaused = !isPaused;
     find("#pause").textContent = isPaused ? "Resume" : "Pause";
@@ -51,19 +65,15 @@ function startTail(tail) {
   });
   poll(() => 0.5, async () => {
     const undecided = [...body.querySelectorAll("[data-outcome=open], [data-outcome=unknown]")].slice(-MAX_UNDECIDED);
-    const url = `${next}&undecided=${undecided.map((badge) => badge.dataset.write).join("_")}`;
+    const url = `${location.pathname}${location.search}&undecided=${undecided.map((badge) => badge.dataset.write).join("_")}`;
     const fresh = !isPaused && (await load(url)).querySelector("#tail");
     if (!fresh || isPaused) return;
-    next = fresh.dataset.next;
-    received += Number(fresh.dataset.received);
-    skipped += Number(fresh.dataset.skipped);
     adoptWarnings(fresh);
     const decided = new Map([...fresh.querySelector("#outcomes").children].map((badge) => [badge.dataset.write, badge]));
     for (const badge of undecided) badge.replaceWith(decided.get(badge.dataset.write) ?? "");
     body.prepend(...fresh.querySelectorAll("tbody tr"));
     while (body.rows.length > MAX_TAIL_ROWS) body.deleteRow(-1);
-    const kept = body.rows.length === MAX_TAIL_ROWS ? ` · keeping the latest ${MAX_TAIL_ROWS} rows` : "";
-    find("#tail-counts").textContent = `${formatNumber(received)} received · ${formatNumber(skipped)} skipped${kept}`;
+    advance(fresh);
   });
 }
 

@@ -20,7 +20,7 @@ export async function load(url, signal) {
   const response = await fetch(url, { headers: { "X-Refresh": "1" }, signal: AbortSignal.any(signals) }).catch(() => {
     throw new Error("Cannot reach the console");
   });
-  if (response.redirected) location.reload(); // the login has expired
+  if (response.redirected) location.reload(); // the login has ended
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   const problem = page.querySelector("[data-title]");
   for (const link of page.querySelectorAll("a[href]")) link.href = new URL(link.getAttribute("href"), response.url);
