@@ -6,9 +6,15 @@
 import json
 import os
 import subprocess
+from contextlib import ExitStack, closing
 from typing import Any
 
+import pytest
+from confluent_kafka import Consumer
+
+from ottla.client import ProducerSettings, TopicPartition, sync
 from tests.interop.brokers import OTTLA, Broker
+from tests.support.polling import wait_until
 
 NO = 1
 """The exit code for what the broker refuses or does not have."""
@@ -151,3 +157,48 @@ def test_the_cluster_and_a_ping(broker: Broker) -> None:
         "OffsetCommit": [2, 10],
     }
     assert pinged["versions"].items() >= wanted.items()
+
+
+def causes_of(broker: Broker, group: str) -> dict[str, str]:
+    (described,) = response_to(broker, "groups", "describe", group)
+    return {cause["kind"]: cause["message"] for cause in described["causes"]}
+
+
+@pytest.mark.soak
+def test_a_backlog_with_aborted_records_and_new_partitions(broker: Broker, topic: str) -> None:
+    first, queue = TopicPartition(topic, 0), f"{topic}-queue"
+    with sync.Admin(broker.address) as admin:
+        admin.create_topic(topic, partitions=2)
+        with sync.Producer(broker.address, settings=ProducerSettings(transactional_id=topic)) as producer:
+            with producer.transaction():
+                producer.send(topic, b"committed", partition=0)
+            producer.begin_transaction()
+            for _ in range(3):
+                producer.send_and_wait(topic, b"v" * 600_000, partition=0)
+            producer.abort_transaction()
+        admin.groups.commit(topic, {first: 1})
+        wait_until(lambda: list(causes_of(broker, topic)) == ["no_records"], "the last marker is written")
+
+        admin.share_groups.alter_offsets(queue, {first: 6})
+    assert ottla(broker, "produce", topic, "-p", "1", data=b"1\n2\n").returncode == 0
+    assert response_to(broker, "groups", "describe", queue)[0]["lag"] == 2
+    assert [row["new_offset"] for row in response_to(broker, "groups", "reset", queue, "--to", "end")] == [6, 2]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_stuck_rebalance_names_the_member_that_it_waits_for(broker: Broker, topic: str, protocol: str) -> None:
+    def join(name: str) -> Consumer:
+        config = {"bootstrap.servers": broker.address, "group.id": topic, "group.protocol": protocol, "client.id": name}
+        consumer = stack.enter_context(closing(Consumer(config)))
+        consumer.subscribe([topic], on_revoke=lambda *_: None)  # it then gives partitions up only while it polls
+        return consumer
+
+    response_to(broker, "topics", "create", topic, "-p", "2", "-r", "1")
+    with ExitStack() as stack:
+        slow = join("slow")
+        wait_until(lambda: slow.poll(0.1) or slow.assignment(), "the first member has its partitions")
+        join("fresh")
+        wait_until(lambda: "client 'slow'" in causes_of(broker, topic).get("rebalance", ""), "the rebalance is stuck")
+        assert protocol == "classic" or "client 'fresh'" not in causes_of(broker, topic)["rebalance"]
+        wait_until(lambda: slow.poll(0.1) or len(slow.assignment()) == 1, "the rebalance ends")
