@@ -16,10 +16,10 @@ from ottla.client import (
     ShareConsumer,
     TopicPartition,
 )
-from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandler, forgotten_rows
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.dialer import Dialer, open_connection
 from ottla.client.network.retry import Backoff
+from ottla.client.requests.fetch_session import FetchPosition, FetchSessionHandler, forgotten_rows
 from ottla.config.values import ConfigError
 from ottla.errors import RequestTimedOut
 from ottla.protocol.apis import ApiKey

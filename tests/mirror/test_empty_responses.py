@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.client.consumer import single_fetch as fetch
+from ottla.client.requests import single_fetch as fetch
 from ottla.errors import KafkaStorageError
 from ottla.mirror import pump, side
 from tests.mirror.harness import append, bounds, replace_segment, trim, values

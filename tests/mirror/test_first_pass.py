@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from ottla.client.consumer.single_fetch import send_fetch
+from ottla.client.requests.single_fetch import send_fetch
 from ottla.mirror import copier, pump
 from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import Pair, append, bounds, end_transaction, settings, transact, trim, values

@@ -3,8 +3,8 @@
 from collections import deque
 from collections.abc import AsyncIterator
 
-from ottla.client.consumer.single_fetch import aborted_of, records_of
 from ottla.client.requests.results import or_raise
+from ottla.client.requests.single_fetch import aborted_of, records_of
 from ottla.errors import CorruptMessage, OffsetOutOfRange
 from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition

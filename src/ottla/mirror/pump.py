@@ -10,10 +10,10 @@ import time
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
-from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandler
-from ottla.client.consumer.single_fetch import Fetched, records_of, send_fetch
 from ottla.client.errors import raise_error
 from ottla.client.network.connection import Connection
+from ottla.client.requests.fetch_session import FetchPosition, FetchSessionHandler
+from ottla.client.requests.single_fetch import Fetched, records_of, send_fetch
 from ottla.errors import (
     CorruptMessage,
     FetchSessionIdNotFound,

@@ -10,15 +10,15 @@ from typing import Final, NamedTuple
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
-from ottla.client.consumer.fetch_session import FetchPosition
-from ottla.client.consumer.single_fetch import records_of, send_fetch, without_session
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import TopicInfo
+from ottla.client.requests.fetch_session import FetchPosition
 from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.list_offsets import list_offsets
 from ottla.client.requests.results import or_raise
+from ottla.client.requests.single_fetch import records_of, send_fetch, without_session
 from ottla.errors import KafkaError, RequestTimedOut, UnsupportedVersion, error_for_code
 from ottla.model import IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey

@@ -7,15 +7,15 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.consumer.fetch_buffer import describe_problem
-from ottla.client.consumer.fetch_session import FetchPosition
-from ottla.client.consumer.single_fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.errors import about_partition
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
+from ottla.client.requests.fetch_session import FetchPosition
 from ottla.client.requests.gaps import error_at_gap
 from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.positions import describe_open_transaction
 from ottla.client.requests.results import all_or_raise
+from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, RequestTimedOut, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData

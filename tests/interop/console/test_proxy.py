@@ -36,19 +36,12 @@ def test_a_refused_login_names_the_flag(page, tmp_path, settings):
         )
 
 
-@pytest.fixture
-def documented():
-    (location,) = left_to(ROOT / "docs/data/console.md", "tests/interop/console/test_proxy.py::test_a_path_prefix")
-    return location
-
-
-def test_the_documented_proxy_does_not_open_a_console_without_logins(page, console, tmp_path, documented):
-    with proxy(tmp_path, console.url, documented.text) as url:
+def test_a_path_prefix(page, console, tmp_path, settings):
+    (documented,) = left_to(ROOT / "docs/data/console.md", "tests/interop/console/test_proxy.py::test_a_path_prefix")
+    with proxy(tmp_path, console.url, documented.text) as url:  # the proxy must not open a console without logins
         assert page.goto(url).status == 403
         expect(page.locator("body")).to_contain_text("This console has no login")
 
-
-def test_a_path_prefix(page, tmp_path, settings, documented):
     failures = []
     page.on("response", lambda response: response.status >= 400 and failures.append((response.status, response.url)))
     with (

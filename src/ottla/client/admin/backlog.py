@@ -18,8 +18,8 @@ from ottla.client.network.connection import Connection
 from ottla.client.requests.leaders import call_leaders
 from ottla.errors import KafkaError
 from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
-lazy from ottla.client.consumer.fetch_session import FetchPosition
-lazy from ottla.client.consumer.single_fetch import aborted_of, records_of, send_fetch, without_session
+lazy from ottla.client.requests.fetch_session import FetchPosition
+lazy from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
 lazy from ottla.protocol.messages.fetch import PartitionData
 lazy from ottla.records.batch import RecordBatch
 lazy from ottla.records.reading import Aborted, RecordReader, split_readable

@@ -19,14 +19,6 @@ from typing import Any, Final
 
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.fetch_errors import FetchErrors
-from ottla.client.consumer.fetch_session import (
-    FULL_EPOCH,
-    FetchPosition,
-    FetchSessionHandler,
-    SessionRequest,
-    forgotten_rows,
-    topic_rows,
-)
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
 from ottla.client.consumer.open_transactions import OpenTransactions
@@ -35,6 +27,15 @@ from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import BrokerAddress
 from ottla.client.network.time_limits import Countdown
+from ottla.client.requests.fetch_session import (
+    FULL_EPOCH,
+    TOPIC_IDS_FROM,
+    FetchPosition,
+    FetchSessionHandler,
+    SessionRequest,
+    forgotten_rows,
+    topic_rows,
+)
 from ottla.client.requests.list_offsets import OffsetAndTimestamp
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import outage_from
@@ -57,8 +58,6 @@ from ottla.records.batch import RecordBatch
 from ottla.records.reading import Aborted, Batches, split_readable
 
 FETCH_CHANNEL: Final = "fetch"
-TOPIC_IDS_FROM: Final = 13
-"""The first version that names topics by id (KIP-516)."""
 OTHER_TOPIC_SECONDS: Final = 1.0
 """How often the metadata is refreshed while it has another topic id than the group's assignment."""
 WITHOUT_RACK_SECONDS: Final = 15.0

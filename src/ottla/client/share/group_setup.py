@@ -26,11 +26,11 @@ from typing import Final
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.settings import change_settings, read_settings
 from ottla.client.admin.share_groups import ShareGroups
-from ottla.client.consumer.fetch_session import FetchPosition
-from ottla.client.consumer.single_fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.errors import reworded
 from ottla.client.network.cluster import Cluster
+from ottla.client.requests.fetch_session import FetchPosition
 from ottla.client.requests.list_offsets import require_offsets
+from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.share.records import ShareRecord, transactional_offsets
 from ottla.config.required_groups import parse_groups
 from ottla.config.topic_settings import REQUIRED_GROUPS

@@ -12,8 +12,8 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.consumer.single_fetch import aborted_of
 from ottla.client.network.cluster import Cluster
+from ottla.client.requests.single_fetch import aborted_of
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.batch import RecordBatch

@@ -5,13 +5,13 @@ from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
-from ottla.client.consumer.fetch_session import FetchPosition
-from ottla.client.consumer.single_fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.errors import raise_error
 from ottla.client.network.connection import Connection
+from ottla.client.requests.fetch_session import FetchPosition
 from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.list_offsets import list_offsets
 from ottla.client.requests.results import or_raise
+from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.clock import SystemClock
 from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, RESTORE_TIME_ENTRY, IsolationLevel, TopicPartition

@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 
 from ottla.cli.commands.erase.keys import Keys
-from ottla.client.consumer.single_fetch import records_of
 from ottla.client.requests.results import or_raise
+from ottla.client.requests.single_fetch import records_of
 from ottla.errors import CorruptMessage, OffsetOutOfRange
 from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition

@@ -1,6 +1,6 @@
 """What a consumer says in an incremental fetch session, and what it says after trouble (KIP-227)."""
 
-from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandler
+from ottla.client.requests.fetch_session import FetchPosition, FetchSessionHandler
 from ottla.model import TopicId, TopicPartition
 
 ID, OTHER_ID = TopicId(b"i" * 16), TopicId(b"o" * 16)

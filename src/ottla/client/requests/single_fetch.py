@@ -3,11 +3,16 @@
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from ottla.client.consumer.fetch_session import FetchPosition, SessionRequest, forgotten_rows, topic_rows
-from ottla.client.consumer.fetcher import TOPIC_IDS_FROM
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
+from ottla.client.requests.fetch_session import (
+    TOPIC_IDS_FROM,
+    FetchPosition,
+    SessionRequest,
+    forgotten_rows,
+    topic_rows,
+)
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData

@@ -6,6 +6,9 @@ from ottla.model import TopicId, TopicPartition
 from ottla.protocol.flat.fetch import new_fetch_partition, new_fetch_topic
 from ottla.protocol.messages.fetch import FetchTopic, ForgottenTopic
 
+TOPIC_IDS_FROM: Final = 13
+"""The first version of Fetch that names topics by id (KIP-516)."""
+
 FULL_EPOCH: Final = 0
 """The epoch of a full fetch, which creates a session."""
 
