@@ -228,7 +228,7 @@ def test_pytest_says_if_a_run_has_met_none_and_refuses_a_mistyped_name(run_pytes
 
 @pytest.mark.slow
 def test_the_example_passes_until_it_is_disturbed_and_again_once_it_is_mended(run_pytest, request):
-    pages = ["docs/testing/faults.md"]
+    pages = ["README.md", "docs/testing/faults.md"]
     test = f"tests/testing/test_disturbances.py::{request.node.name}"
     shown = {tuple(block.text for block in left_to(ROOT / page, test)) for page in pages}
     ((source, command),) = shown  # all pages have the same example
