@@ -4,6 +4,8 @@ import gzip
 import random
 import struct
 import zlib
+from compression import zstd
+from unittest.mock import Mock
 
 import cramjam
 import pytest
@@ -138,12 +140,22 @@ def test_all_zstd_frames_are_read_and_share_one_limit(order: int) -> None:
         inflate(Codec.ZSTD, memoryview(packed), len(content) - 1)
 
 
+def test_many_tiny_zstd_frames_do_not_each_get_a_decompressor(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each of these frames asks for a window of 128 MiB, which a new decompressor would allocate again."""
+    frame = bytes.fromhex("28b52ffd 0088 090000") + b"x"
+    new_decompressor = Mock(wraps=zstd.ZstdDecompressor)
+    monkeypatch.setattr(zstd, "ZstdDecompressor", new_decompressor)
+
+    assert inflate(Codec.ZSTD, memoryview(frame * 100_000)) == b"x" * 100_000
+    assert new_decompressor.call_count == 1
+
+
 @pytest.mark.parametrize("before", [b"", deflate(Codec.ZSTD, b"whole")], ids=["first", "second"])
 def test_a_truncated_zstd_frame_is_refused(before: bytes) -> None:
     """Also if all its content is there, and only the last block's header or the checksum is missing."""
     for frame, _ in ZSTD_FRAMES:
         for length in {*range(1, 8), *range(len(frame) - 7, len(frame))}:
-            with pytest.raises(InvalidRecord, match="ends within a frame"):
+            with pytest.raises(InvalidRecord, match="incomplete frame"):
                 inflate(Codec.ZSTD, memoryview(before + frame[:length]))
 
 
@@ -153,8 +165,9 @@ def test_a_zstd_stream_consists_of_frames_only(packed: bytes) -> None:
         inflate(Codec.ZSTD, memoryview(packed))
 
 
-def test_a_zstd_bomb_takes_no_more_memory_than_the_limit_allows() -> None:
-    bomb = memoryview(deflate(Codec.ZSTD, bytes(32 << 20), 1))
+@pytest.mark.parametrize("before", [b"", deflate(Codec.ZSTD, b"whole")], ids=["first", "second"])
+def test_a_zstd_bomb_takes_no_more_memory_than_the_limit_allows(before: bytes) -> None:
+    bomb = memoryview(before + deflate(Codec.ZSTD, bytes(32 << 20), 1))
 
     def refuse() -> None:
         with pytest.raises(DecompressionLimitExceeded):

@@ -1,15 +1,18 @@
 """Size-limited zstd.
 
-A stream may consist of several frames. Python's decompressor stops after one, and raises no error if its input ends
-early, so this module starts one for each frame and checks that each frame is complete.
+A stream may consist of several frames, although Kafka's clients write only one. Python's decompressor reads the first.
+It stops there, and a new decompressor for each further frame would let a megabyte of tiny frames block the broker for
+seconds. So cramjam reads all further frames in one call.
 """
 
 from compression import zstd
+from mmap import ACCESS_COPY, mmap
 from typing import Final
 
 from ottla.errors import DecompressionLimitExceeded, InvalidRecord
 
-_PIECE_BYTES: Final = 4096
+_BUFFER_FULL: Final = "failed to write whole buffer"
+"""cramjam has one exception class, so only its message tells a full buffer from corrupt data."""
 
 
 def deflate_zstd(data: bytes | bytearray | memoryview, level: int) -> bytes:
@@ -20,27 +23,30 @@ def deflate_zstd(data: bytes | bytearray | memoryview, level: int) -> bytes:
 
 def inflate_zstd(data: memoryview, limit_bytes: int) -> bytes:
     """Decompress all frames. Raises `InvalidRecord` if they are corrupt or exceed `limit_bytes`."""
-    parts: list[bytes] = []
-    left = limit_bytes
-    position = 0
-    while True:
-        # A decompressor copies the input that follows its frame. Nearly all streams have one frame, which gets all
-        # input at once. Further frames get pieces, or a stream of tiny frames would take quadratic time.
-        piece_bytes = _PIECE_BYTES if position else len(data)
-        frame = zstd.ZstdDecompressor()
-        while not frame.eof:
-            piece = data[position : position + piece_bytes]
-            if not piece:
-                raise InvalidRecord("zstd data is corrupt: it ends within a frame")
-            try:
-                part = frame.decompress(piece, left + 1)
-            except zstd.ZstdError as error:
+    frame = zstd.ZstdDecompressor()
+    try:
+        content = frame.decompress(data, limit_bytes + 1)
+    except zstd.ZstdError as error:
+        raise InvalidRecord(f"zstd data is corrupt: {error}") from error
+    if len(content) <= limit_bytes:
+        if not frame.eof:  # the decompressor would wait for more input
+            raise InvalidRecord("zstd data is corrupt: incomplete frame")
+        if frame.unused_data:
+            content += _inflate_start(frame.unused_data, limit_bytes + 1 - len(content))
+    if len(content) > limit_bytes:
+        raise DecompressionLimitExceeded(f"decompressed records exceed the limit of {limit_bytes} bytes")
+    return content
+
+
+def _inflate_start(frames: bytes, max_bytes: int) -> bytes:
+    """Return the content of all frames, cut off after `max_bytes`."""
+    import cramjam  # most processes never need it
+
+    with mmap(-1, max_bytes, access=ACCESS_COPY) as content:  # only written pages take memory
+        try:
+            size_bytes = cramjam.zstd.decompress_into(frames, content)
+        except cramjam.DecompressionError as error:
+            if _BUFFER_FULL not in str(error):
                 raise InvalidRecord(f"zstd data is corrupt: {error}") from error
-            parts.append(part)
-            position += len(piece)
-            left -= len(part)
-            if left < 0:
-                raise DecompressionLimitExceeded(f"decompressed records exceed the limit of {limit_bytes} bytes")
-        position -= len(frame.unused_data)
-        if position == len(data):
-            return b"".join(parts)
+            size_bytes = max_bytes
+        return content[:size_bytes]
