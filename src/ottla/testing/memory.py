@@ -6,6 +6,7 @@ that was overwritten in place is old or new. Any subset of the unsynced name cha
 atomic.
 """
 
+import builtins
 import errno
 import os
 from collections.abc import Callable, Iterable, Sequence
@@ -304,7 +305,7 @@ class MemoryFileSystem:
         if durable:
             self.sync_directory(os.path.dirname(path))
 
-    def list(self, path: str) -> list[str]:
+    def list(self, path: str) -> builtins.list[str]:
         if path not in self._directories:
             raise _missing(path)
         prefix = path.rstrip("/") + "/"

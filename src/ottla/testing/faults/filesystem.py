@@ -4,6 +4,7 @@
 and so does every later one. The wrapped file system then shows what survived.
 """
 
+import builtins
 import errno
 import os
 from collections.abc import Callable, Sequence
@@ -196,7 +197,7 @@ class FaultyFileSystem:
         if durable:
             self.sync_directory(os.path.dirname(path))
 
-    def list(self, path: str) -> list[str]:
+    def list(self, path: str) -> builtins.list[str]:
         return self._files.list(path)
 
     def exists(self, path: str) -> bool:
