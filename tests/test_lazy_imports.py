@@ -1,12 +1,19 @@
-"""`PYTHON_LAZY_IMPORTS=all` breaks httpcore and pyarrow, so Ottla's own processes keep the normal mode."""
+"""Lazy imports and annotations, beside the tools that inspect modules and under `PYTHON_LAZY_IMPORTS=all`.
 
+That mode breaks httpcore and pyarrow, so Ottla's own processes keep the normal one.
+"""
+
+import inspect
 import os
+import pickle
 import subprocess
 import sys
+from importlib import import_module
 
 import pytest
 
 from ottla import launcher
+from tools.reference.python import PUBLIC_MODULES
 
 ALL_LAZY = os.environ | {"PYTHON_LAZY_IMPORTS": "all"}
 SHOW_MODE = "import sys; print(sys.get_lazy_imports())"
@@ -31,3 +38,32 @@ def test_a_child_imports_normally(tmp_path, monkeypatch):
 @pytest.mark.slow
 def test_the_program_of_ottla_run_keeps_the_mode_that_its_user_chose():
     assert printed("-m", "ottla", "run", "--", sys.executable, "-c", SHOW_MODE)[-1] == "all"
+
+
+def test_freezegun_runs_none_of_the_lazy_imports():
+    """They would see its fake `datetime`. `read_topic` leads to pandas, which then crashes the interpreter."""
+    program = """
+import sys, freezegun, ottla.testing.plugin
+from ottla.client import Producer
+from ottla.tables import read_topic
+before = set(sys.modules)
+with freezegun.freeze_time("2020-01-01"):
+    pass
+print(*(name for name in set(sys.modules) - before if name.startswith(("ottla.", "pandas"))))
+"""
+    assert printed("-c", program, environment=os.environ) == []
+
+
+def test_a_module_can_be_pickled():
+    assert pickle.loads(pickle.dumps(launcher)) is launcher
+
+
+@pytest.mark.parametrize("module", PUBLIC_MODULES)
+def test_public_methods_have_a_signature(module):
+    """`inspect.signature` evaluates the annotations, in which a method such as `list` can hide the built-in type."""
+    found = import_module(module)
+    own = [name for name, value in vars(found).items() if inspect.isclass(value) and value.__module__ == module]
+    exports = [getattr(found, name) for name in getattr(found, "__all__", own)]
+    for owner in filter(inspect.isclass, exports):
+        for name, method in inspect.getmembers(owner, inspect.isfunction):
+            assert name.startswith("_") or inspect.signature(method) is not None

@@ -6,6 +6,34 @@ the package imports them from here.
 PYTEST_DONT_REWRITE: this marker stops pytest from warning if the package is imported before its plugin is loaded.
 """
 
+import sys
+from types import LazyImportType, ModuleType
+lazy from importlib import import_module
+
 lazy from ottla.records.reading import Decoded, decode
 
 __all__ = ["Decoded", "decode"]
+
+
+class _Module(ModuleType):
+    """The class of all of Ottla's modules, whose `dir` leaves out the lazy imports that have not happened yet.
+
+    freezegun replaces `datetime`, and then reads every name that `dir` lists in any module. That would run all our lazy
+    imports while the time is frozen. Pydantic would keep the fake class for good, and pandas crashes the interpreter.
+    """
+
+    def __dir__(self) -> list[str]:
+        return [name for name, value in vars(self).copy().items() if not isinstance(value, LazyImportType)]
+
+    def __setattr__(self, name: str, value: object) -> None:
+        # Python stores each module in its package once it has imported it, so the class spreads to all of them.
+        if type(value) is ModuleType and value.__name__ == f"{self.__name__}.{name}":
+            value.__class__ = _Module
+        super().__setattr__(name, value)
+
+    def __reduce__(self) -> tuple[object, tuple[str]]:
+        """Spark and Dask pickle the modules that a function uses, but know only Python's own class of modules."""
+        return import_module, (self.__name__,)
+
+
+sys.modules[__name__].__class__ = _Module

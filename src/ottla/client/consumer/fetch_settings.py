@@ -5,7 +5,9 @@ from typing import TYPE_CHECKING
 
 from ottla.client.arguments.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
 from ottla.model import IsolationLevel
-lazy from ottla.client.arguments.forms import ConvertedField, IsolationLevelLike
+
+if TYPE_CHECKING:
+    from ottla.client.arguments.forms import ConvertedField, IsolationLevelLike
 
 
 @dataclass(frozen=True, slots=True)

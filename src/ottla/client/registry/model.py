@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self
 
 from ottla.client.arguments.validation import check_fields, conform
 from ottla.schemas.model import Reference, SchemaType
-lazy from ottla.client.arguments.forms import ConvertedField
+
+if TYPE_CHECKING:
+    from ottla.client.arguments.forms import ConvertedField
 
 type SchemaTypeLike = SchemaType | Literal["avro", "json", "protobuf", "AVRO", "JSON", "PROTOBUF"]
 
