@@ -110,6 +110,7 @@ def test_a_row_of_units_is_shown_with_an_option_for_each_reading(load):
         "cents,item\n350,tea\n420,cake\n770,Total:\n",
         "item,price\ntea,$5\nrefund,($2)\nTotal,$3\n",
         "item,price\ntea,5\ncake,no data\nTotal,5\n",
+        "item,cents\ntea,10\ncake,20\nTotal,30\n",
         "item,share\ntea,40%\ncake,60%\nSum,100%\n",
     ],
 )
@@ -143,6 +144,10 @@ def test_the_advice_about_totals_leaves_out_exactly_the_footer(load, monkeypatch
 def test_a_footer_of_several_lines_is_not_taken_for_the_table(load, footer):
     refused = load(SALES + footer)[0].err
     assert ("--skip-footer" in refused, re.findall(r"--skip-lines \d", refused)) == (True, [])
+
+
+def test_totals_are_found_although_a_column_has_only_one_number(load):
+    assert "--skip-footer 1" in load("item,sold,returned\ntea,5,\ncake,1,2\npie,9,\nNet,15,2\n")[0].err
 
 
 def test_totals_above_a_skipped_footer_are_still_found(load):
@@ -185,6 +190,7 @@ def test_a_footer_that_is_longer_than_the_table_is_refused(load, count):
         "item,cents\ntea,1\ncake,5\nTotal,6\n" + "soup,4\n" * 60,
         ",item\n0,tea\n1,cake\n2,pie\n3,soup\n",
         "id,item\n1,tea\n2,cake\n3,pie\n4,soup\n5,jam\n",
+        "minute,event\n0,start\n10,goal\n20,foul\n30,goal\n",
         "item,change\ntea,0.1\ncake,0.2\npie,-0.3\nTotal,0\n",
         "item,late\ntea,0\ncake,1\npie,0\nsoup,1\n",
         "item,sold,price\ntea,2,5\ncake,4,1\npie,3,2\nsoup,9,7\n",

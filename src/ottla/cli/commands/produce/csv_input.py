@@ -201,8 +201,7 @@ class _Table:
             return
         self._totals.add([cells[:-_LAST_ROWS] for cells in columns])
         for row in zip(*(cells[-_LAST_ROWS:] for cells in columns), strict=True):
-            self._times_counted.append(self._totals.times_counted(row))
-            self._totals.add([[cell] for cell in row])
+            self._times_counted.append(self._totals.add_row(row))
         self._times_counted = list(dropwhile(not_, self._times_counted[-_LAST_ROWS:]))
         if self._held is not None:
             run = self._held.followed_by(run)

@@ -13,9 +13,8 @@ from typing import Final, NamedTuple
 from ottla.schemas.numerals import DECIMAL_MARKS, plain_numeral
 
 _LABEL: Final = re.compile(
-    r"(grand |sub-?)?(all|total(s|e|es|t)?|totaal|sum(a|me|ma)?|som(a|me)?|(ins)?gesamt(summe)?|celkem|razem|toplam"
-    r"|yhteensä|összesen|итого|всего|合计|总计|合計|총계|합계):?",
-    re.IGNORECASE,
+    r"(?i)(grand |sub-?)?(all|total(s|e|es|t)?|totaal|sum(a|me|ma)?|som(a|me)?|(ins)?gesamt(summe)?|celkem|razem"
+    r"|toplam|yhteensä|összesen|итого|всего|合计|总计|合計|총계|합계):?"
 )
 _AMOUNT: Final = re.compile(r"([-−(]?)\+?[€$£¥]?\s?(-?[.,]?\d[\d.,'\s]*?)\s?([€$£¥%]|[A-Z]{3})?\)?")
 """Such as `5 EUR`, or `($5)`, which is how accountants write -5."""
@@ -24,12 +23,14 @@ _MAX_WORDS: Final = 50
 
 class _Sum(NamedTuple):
     total: float = 0.0
+    first: float | None = None
     last: float = 0.0
     addends: int = 0  # without zeros
 
     def plus(self, numbers: list[float]) -> _Sum:
         addends = self.addends + len(numbers) - numbers.count(0.0)
-        return _Sum(self.total + sum(numbers), numbers[-1], addends) if numbers else self
+        first = numbers[0] if numbers and self.first is None else self.first
+        return _Sum(self.total + sum(numbers), first, numbers[-1], addends) if numbers else self
 
 
 class Totals:
@@ -38,42 +39,51 @@ class Totals:
     def __init__(self, width: int) -> None:
         self._sums = [dict.fromkeys(DECIMAL_MARKS, _Sum()) for _ in range(width)]
         self._count = 0
+        self._latest: list[Sequence[str]] = []  # not in the sums yet, because adding one wide row at a time is slow
 
     def add(self, columns: Sequence[Sequence[str]]) -> None:
         """Add rows, which are given as columns."""
+        self._sums = [self._sums_with(index, cells) for index, cells in enumerate(columns)]
         self._count += len(columns[0])
-        for index, sums in enumerate(self._sums):
-            self._sums[index] = {mark: sums[mark].plus(found) for mark, found in _numbers(columns[index], sums).items()}
+        self._latest = []
 
-    def times_counted(self, row: Sequence[str]) -> int:
-        """Return 1 for the totals of the added rows, 2 for totals below subtotals, and 0 for a record."""
-        has_label = any(_LABEL.fullmatch(cell.strip()) for cell in row)
-        for times in (1, 2):
-            matches = self._matches(row, times, min_addends=1 if has_label else times + 1)  # not 5 below 0, 5, 0
-            if any(matches) if has_label else (self._count >= 3 and next(matches, False) and all(matches)):
-                return times
-        return 0
+    def add_row(self, row: Sequence[str]) -> int:
+        """Return 1 for the totals of the earlier rows, 2 for totals below subtotals, and 0 for a record."""
+        has_label = any(map(_LABEL.fullmatch, map(str.strip, row)))
+        times = next((times for times in (1, 2) if self._is_total(row, times, has_label)), 0)
+        self._latest.append(row)
+        self._count += 1
+        return times
 
-    def _matches(self, row: Sequence[str], times: int, min_addends: int) -> Iterator[bool]:
-        """Yield whether each number is its column's sum, except for sums of zero and the row's own number."""
-        for index, sums in enumerate(self._sums):
-            verdicts = []
-            for mark, numbers in _numbers([row[index]], sums).items():
-                total, last, addends = sums[mark]
-                first = last - self._count + 1
-                has_counted_up = 2 * total == self._count * (first + last)
-                is_row_number = has_counted_up and (numbers == [last + 1] or (index == 0 and first in (0, 1)))
-                if numbers and abs(total) > 1e-9 and not is_row_number:
+    def _sums_with(self, index: int, cells: Sequence[str] = ()) -> dict[str, _Sum]:
+        sums, cells = self._sums[index], [*(row[index] for row in self._latest), *cells]
+        return {mark: sums[mark].plus(numbers) for mark, numbers in _numbers(cells, sums).items()} if sums else {}
+
+    def _is_total(self, row: Sequence[str], times: int, has_label: bool) -> bool:
+        if has_label:
+            return any(self._addends(row, times, has_label))
+        is_sum = self._count >= 3 and all(self._addends(row, times, has_label))
+        return is_sum and any(count > times for count in self._addends(row, times, has_label))  # not 5 below 0, 5, 0
+
+    def _addends(self, row: Sequence[str], times: int, has_label: bool) -> Iterator[int]:
+        """For each number, yield how many add up to it, or 0. Leave out sums of zero, and the row's own number."""
+        for index, cell in enumerate(row):
+            sums, counts = self._sums_with(index), []
+            for mark, numbers in _numbers([cell], sums).items():
+                total, first, last, addends = sums[mark]
+                # Rows may also be numbered in tens. But 30 below 10 and 20 is their sum if its label says so.
+                step = 1 if has_label else (last - (first or 0)) / (self._count - 1)
+                has_counted_up = 2 * total == self._count * (2 * last - step * (self._count - 1))
+                is_next = numbers == [last + step] or (index == 0 and step == 1 and first in (0, 1))
+                if numbers and abs(total) > 1e-9 and not (has_counted_up and is_next):
                     is_sum = math.isclose(numbers[0], total / times) or numbers[0] == round(total / times, 2) != 0
-                    verdicts.append(is_sum and addends >= min_addends)
-            if verdicts:
-                yield any(verdicts)
+                    counts.append(addends if is_sum else 0)
+            if counts:
+                yield max(counts)
 
 
 def _numbers(cells: Sequence[str], marks: Collection[str]) -> dict[str, list[float]]:
     """Return the numbers for each mark that can read them. Words such as `no data` are skipped."""
-    if not marks:
-        return {}
     with suppress(ValueError):
         numbers = list(map(float, filter(None, cells)))
         if math.isfinite(sum(numbers)):
