@@ -198,6 +198,8 @@ def test_a_footer_that_is_longer_than_the_table_is_refused(load, count):
         "station,0,1,2\nNorth,120,95,41\nSouth,3,0,87\n",
         "station,0,6,12,18\nNorth,120,95,41,7\nSouth,3,0,87,9\n",
         "0,1,2\n0.5,1.7,3.1\n0.4,1.6,2.9\n",
+        ",0\n0,5\n1,9\n2,4\n",
+        ",0,1\n0,5,3\n1,9,2\n2,4,8\n",
         "town,202552,202601\nLund,12,9\nBern,30,22\n",
         "Region,Rate 2024\nNorth,4.1\nIslands,no data\nSouth,5.0\nWest,4.4\n",
         "Region,May,June\nIslands,no data,no data\nSouth,5.0,4.1\nWest,4.4,3.0\n",

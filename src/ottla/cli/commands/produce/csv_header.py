@@ -125,6 +125,8 @@ def _compared(row: Line, below: Sequence[Line]) -> tuple[list[str], list[str], l
 
 def _is_data(row: Line, below: Sequence[Line]) -> bool:
     """Return whether a row resembles the rows below it at least as much as it differs from them."""
+    if list(row.cells) == ["", *map(str, range(row.width - 1))]:
+        return False  # no name for the row labels, and then the columns' positions, as pandas writes by default
     words, values, _ = _compared(row, below)
     if not below:
         values = list(filter(_kind_of, row.cells))
