@@ -323,6 +323,16 @@ def test_an_unsuitable_python_is_refused_before_any_change(host, options, file, 
     assert reason in refused.stderr
 
 
+@pytest.mark.parametrize("module", ["_zstd", "_ctypes"])
+def test_an_incomplete_python_is_refused_even_without_the_checks(host, module):
+    host.write(
+        "bin/python3.15", f'#!/bin/sh\nexec {sys.executable} -c "import sys; sys.modules[{module!r}] = None; $3"'
+    )
+    refused = host.run("--no-check")
+    assert (refused.returncode, (host.root / "opt").exists()) == (1, False)
+    assert re.search(f"(?s){module}.*python3.15 lacks a module", refused.stderr)
+
+
 @pytest.mark.slow
 def test_a_rollback_and_uninstalling_need_no_new_python(host):
     host.install("1")
