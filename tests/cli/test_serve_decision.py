@@ -67,6 +67,7 @@ TABLE = {
     "an invalid value": harmful("KAFKA_LOG_RETENTION_HOUR=long"),
     "the same time": harmless("KAFKA_RETENTION_MS=604800000"),
     "the same time in days": harmless("KAFKA_LOG_RETENTION_DAYS=7"),
+    "a mistyped unit": harmless("KAFKA_LOG_RETENTION_HRS=168"),
     "no limit in another unit": harmless("KAFKA_LOG_RETENTION_MS=-1 KAFKA_LOG_RETENTION_DAYS=-1"),
     "the same number in another unit": harmful("KAFKA_LOG_RETENTION_DAYS=168"),
     "the same number without a unit": harmful("KAFKA_LOG_RETENTION=168"),
@@ -79,6 +80,12 @@ TABLE = {
         f"{TLS} KAFKA_SSL_CLIENT_AUTH=required KAFKA_LISTENER_NAME_SSL_SSL_CLIENT_AUT=required"
     ),
     "a default that needs an authorizer": harmful("KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUN=false"),
+    "a setting for an authorizer that is off": harmless("KAFKA_ALLOW_EVERYONE_IF_NO_ACLS_FOUND=true"),
+    "a setting for an authorizer that is on": harmful(
+        f"KAFKA_AUTHORIZER_CLASS_NAME={STANDARD_AUTHORIZER} KAFKA_ALLOW_EVERYONE_IF_NO_ACLS_FOUND=true"
+    ),
+    "a map of the same protocols": harmless("KAFKA_SECURITY_PROTOCOL_MAP=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT"),
+    "a map of other protocols": harmful("KAFKA_SECURITY_PROTOCOL_MAP=PLAINTEXT:SSL"),
     "the protocol of all listeners": harmless("KAFKA_LISTENER_SECURITY_PROTOCOL=PLAINTEXT"),
     "the protocol of one listener": harmful(f"{TLS},PLAINTEXT://:9092 KAFKA_LISTENER_SECURITY_PROTOCOL=SSL"),
     "an overridden unit": Row("KAFKA_LOG_RETENTION_HOURS=0 KAFKA_LOG_RETENTION_MINUTES=-5 KAFKA_LOG_RETENTION_MS=9"),

@@ -58,6 +58,8 @@ def test_stored_acls_need_an_authorizer_or_an_empty_setting(tmp_path):
     for arguments in (command(tmp_path), read_only(tmp_path, "0.0.0.0:0")):
         code, error = refused(arguments)
         assert (code, "the data has ACLs, which this broker would ignore" in error) == (1, True)
+    unset_in_compose = {"KAFKA_CFG_AUTHORIZER_CLASS_NAME": ""}
+    assert "so use KAFKA_AUTHORIZER_CLASS_NAME" in refused(command(tmp_path), unset_in_compose)[1]
     for arguments in (command(tmp_path, "authorizer.class.name="), read_only(tmp_path, "127.0.0.1:0")):
         with serving(arguments) as broker:
             assert "ACLs" not in broker.printed

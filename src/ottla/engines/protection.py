@@ -23,5 +23,6 @@ def check_protection(view: MetadataView, config: BrokerConfig, retention: str, *
     if ignores_acls and not (is_read_only and all(is_loopback_host(one.host) for one in config.listeners)):
         raise StartError(
             f"the data has ACLs, which this broker would ignore; set {_AUTHORIZER}={STANDARD_AUTHORIZER}, or give "
-            "that setting an empty value to allow everyone everything"
+            "that setting an empty value to allow everyone everything (an empty KAFKA_CFG_ variable counts as unset, "
+            "so use KAFKA_AUTHORIZER_CLASS_NAME)"
         )

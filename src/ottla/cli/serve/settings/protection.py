@@ -8,6 +8,7 @@ unless it asks for what the broker does anyway. A container is also refused if a
 
 import re
 from typing import Final
+lazy from difflib import get_close_matches
 
 from ottla.cli.serve.settings.decision import Decision
 from ottla.config.broker_config import BrokerConfig
@@ -31,7 +32,8 @@ _PROTECT_ACCESS: Final = (
 )
 """Besides the settings of TLS and SASL."""
 _OTHER_TIME_UNIT: Final = r"\.(milli|millisecond|sec|second|min|day|week|month|year)s?$"
-_UNIT_MS: Final = {"ms": 1, "second": 1000, "minute": 60_000, "hour": 3_600_000, "day": 86_400_000, "week": 604_800_000}
+_UNIT_MS: Final = {"ms": 1, "seconds": 1000, "minutes": 60_000, "hours": 3_600_000, "days": 86_400_000}
+_FOR_AUTHORIZER: Final = ("super.users", "allow.everyone.if.no.acl.found")
 _PARAPHRASES: Final = {
     r"(ottla\.|log\.)*required?\.groups?": REQUIRED_GROUPS,
     r"log\.retention\.(time|period|duration)(\.\w+)?": "log.retention.ms",
@@ -85,6 +87,10 @@ def changes_nothing(name: str, text: str, meant: str, config: BrokerConfig) -> b
     _, present_errors = BrokerConfig.examine(config.raw)
     if setting is None or set(map(str, errors)) - set(map(str, present_errors)):
         return False
+    if meant == "listener.security.protocol.map":
+        return (corrected.listeners, corrected.controller_listeners) == (config.listeners, config.controller_listeners)
+    if meant in _FOR_AUTHORIZER and not config.text("authorizer.class.name"):
+        return True  # a restriction would have been an error above
     # A demand for logins or TLS that no listener meets has no effect either, but the user must learn of that.
     is_demand = _asked_by(meant.upper().replace(".", "_"), text)
     if not is_demand and meant in ignored_settings(corrected.raw, corrected.listeners):
@@ -102,9 +108,9 @@ def changes_nothing(name: str, text: str, meant: str, config: BrokerConfig) -> b
 
 
 def _unit_ms(name: str) -> int:
-    """Return 0 if the name does not end with a unit of time."""
+    """Return 0 if the name does not end with a unit of time, which may be mistyped, as in `hour` or `hrs`."""
     word = re.split(r"[._-]", name.lower())[-1]
-    return _UNIT_MS.get(word) or _UNIT_MS.get(word.removesuffix("s"), 0)
+    return next((_UNIT_MS[unit] for unit in get_close_matches(word, _UNIT_MS, n=1, cutoff=0.75)), 0)
 
 
 def meant_protection(name: str) -> str | None:
