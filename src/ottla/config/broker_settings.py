@@ -469,7 +469,7 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("offsets.topic.replication.factor", SHORT, 3, at_least(1), HIGH, READ_ONLY, ottla_default=1,
             doc="Replicas of `__consumer_offsets` when it is created. Ottla's default is 1, since it has one broker."),
     Setting("offsets.topic.segment.bytes", INT, 104_857_600, at_least(1), HIGH, READ_ONLY,
-            doc="Segment size of `__consumer_offsets` in bytes; smaller ones are compacted and loaded sooner."),
+            doc="Segment size of `__consumer_offsets` in bytes, at least 1 MiB; smaller segments load sooner."),
     Setting("principal.builder.class", CLASS,
             "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder", None, MEDIUM, PER_BROKER,
             doc="Java class that creates a principal from a connection. " + notes.BUILT_IN_ONLY),
@@ -720,7 +720,7 @@ KAFKA_BROKER_SETTINGS: Final = table(
             doc="Replicas of `__share_group_state` when it is created. Ottla's default is 1, since it has one "
                 "broker."),
     Setting("share.coordinator.state.topic.segment.bytes", INT, 104_857_600, at_least(1), HIGH, READ_ONLY,
-            doc="Segment size of `__share_group_state` in bytes."),
+            doc="Segment size of `__share_group_state` in bytes, at least 1 MiB."),
     Setting("share.coordinator.threads", INT, 1, at_least(1), MEDIUM, READ_ONLY,
             doc="Threads of the share coordinator. " + notes.ONE_LOOP),
     Setting("share.coordinator.write.timeout.ms", INT, 5000, at_least(1), HIGH, READ_ONLY,
@@ -807,7 +807,7 @@ KAFKA_BROKER_SETTINGS: Final = table(
             doc="Replicas of `__transaction_state` when it is created. Ottla's default is 1, since it has one "
                 "broker."),
     Setting("transaction.state.log.segment.bytes", INT, 104_857_600, at_least(1), HIGH, READ_ONLY,
-            doc="Segment size of `__transaction_state` in bytes."),
+            doc="Segment size of `__transaction_state` in bytes, at least 1 MiB."),
     Setting("transaction.two.phase.commit.enable", BOOLEAN, False, None, LOW, READ_ONLY,
             doc="Whether producers may prepare transactions that never time out. No effect: InitProducerId v6 is not "
                 "advertised, as in Kafka 4.4."),

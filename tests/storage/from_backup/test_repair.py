@@ -8,8 +8,8 @@ import pytest
 from ottla.storage import inventory_stamp
 from ottla.storage.backup.files import BackupError
 from ottla.storage.from_backup.repair import Backup, RepairFromBackup
-from ottla.storage.log.inventory import read_inventory, segment_path, write_inventory
-from ottla.storage.logdir.checkpoint_files import format_partition_metadata
+from ottla.storage.log.inventory import read_inventory, remove_inventory, segment_path, write_inventory
+from ottla.storage.logdir.checkpoint_files import format_partition_metadata, write_offsets
 from ottla.storage.tools.survey import Survey
 from ottla.storage.tools.verify import Verifier
 from ottla.testing.faults import PowerCut
@@ -113,6 +113,18 @@ def test_a_log_that_may_have_been_restored_grows_only_to_its_durable_offset(monk
     assert repair(log.disk, backup).remaining == []
     log.start()
     assert len(log.read_committed()) == end_offset
+
+
+@pytest.mark.parametrize(("clean_offset", "mended_count"), [(0, 1), (4, 0)])
+def test_a_compacted_file_does_not_become_the_last_by_the_loss_of_all_later_ones(clean_offset, mended_count):
+    """The backup is from when segment 0 was active, so it has the values that compaction has erased since."""
+    log, backup = filled()
+    for base_offset in (4, 8, 12):
+        backup.remove(segment_path(log.directory, base_offset))
+    write_offsets(log.disk, "/data/cleaner-offset-checkpoint", {TP: clean_offset})
+    remove(log, 0, 4, 8, 12)
+    remove_inventory(log.disk, log.directory)
+    assert len(repair(log.disk, backup).mended) == mended_count
 
 
 def test_a_dry_run_changes_nothing_and_foresees_the_result():

@@ -85,6 +85,15 @@ class Backup:
         raise Unusable(f"the backup's {log.partition} has another topic id or none, so it may be a deleted topic's")
 
 
+def _read_clean_offset(survey: Survey, log: StoredLog) -> int:
+    """Return the offset up to which the cleaner has noted that it has compacted a log, or 0."""
+    offsets = [0]
+    for directory in survey.directories:  # the partition may have been moved by hand
+        with suppress(CorruptCheckpoint):
+            offsets.append(directory.read_clean_offsets().get(log.partition, 0))
+    return max(offsets)
+
+
 class RepairFromBackup:
     """`run` raises `BackupError`, `DirectoryError` or `OSError` if it cannot begin."""
 
@@ -216,6 +225,7 @@ class RepairFromBackup:
         # back. But if a restore has taken the log back since, the backup's further records are the replaced history.
         is_end_exact = log.point.recovery_point > 0 and not expectation.is_validated
         is_open_ended = not is_end_exact and not survey.may_be_restored_since(self._backup.time_ms)
+        clean_offset = _read_clean_offset(survey, log)  # it also shows compaction under a policy that has changed since
         return KnownLog(
             damaged_paths={one.path for one in verdict.findings + verdict.remarks if one.loses_bytes},
             losses=list(expectation.losses),
@@ -223,14 +233,11 @@ class RepairFromBackup:
             start_offset=log.point.log_start_offset,
             durable_offset=expectation.durable_offset,
             end_limit=NO_FOLLOWING if is_open_ended else expectation.durable_offset,
-            is_compacted=self._may_be_compacted(survey, log),
+            is_compacted=clean_offset > 0 or self._may_be_compacted(survey, log),
+            clean_offset=clean_offset,
         )
 
     def _may_be_compacted(self, survey: Survey, log: StoredLog) -> bool:
-        for directory in survey.directories:  # the cleaner's checkpoint also knows of a policy that has changed since
-            with suppress(CorruptCheckpoint):
-                if directory.read_clean_offsets().get(log.partition):
-                    return True
         expected = survey.expected or self._backups_metadata
         return expected is None or expected.config_of(log.partition.topic).is_compacted
 

@@ -33,6 +33,8 @@ class KnownLog(NamedTuple):
     end_limit: int
     """Behind the log's last intact batch, no record from this offset on is put back."""
     is_compacted: bool
+    clean_offset: int = 0
+    """Compaction has been through the segments below this offset."""
 
 
 class _Batch(NamedTuple):
@@ -207,7 +209,7 @@ class SegmentPlanner:
             *(one for one in self._theirs if base_offset < one < self._facts.durable_offset),
             *(one.next_offset for one in self._listed if one.next_offset > base_offset),
         ]
-        return not later
+        return not later and base_offset >= self._facts.clean_offset  # the inventory may be lost too
 
     def _require_listed_file(self, base_offset: int, their_following: int, their_end_offset: int) -> None:
         """Compaction shrinks a file or merges it with the next, so the same size and offsets show that it has not."""
