@@ -87,10 +87,11 @@ def test_a_change_names_every_group_and_counts_what_expires_in_ten_minutes(ottla
     assert ottla("configs set topic t retention.ms=120000").err.count("has not read 1 of them") == 7
 
 
-def test_a_record_from_the_future_does_not_keep_a_log(ottla_broker, ottla):
-    ottla_broker.produce("t", "v", timestamp_ms=days_ago(0) + 3_000_000)
-    assert "deletes up to 1 record" in ottla("configs set topic t retention.ms=60000").err
-    ottla("configs set topic t retention.ms=60000 --force")
+@pytest.mark.parametrize("minutes_ahead", [9, 50])
+def test_a_record_from_the_future_does_not_keep_a_log(ottla_broker, ottla, minutes_ahead):
+    ottla_broker.produce("t", "v", timestamp_ms=days_ago(0) + minutes_ahead * 60_000)
+    assert "deletes up to 1 record" in ottla("configs set topic t retention.ms=120000").err
+    ottla("configs set topic t retention.ms=120000 --force")
     ottla_broker.advance(500)
     assert ottla_broker.records("t") == []
 

@@ -191,7 +191,7 @@ async def _find_expiring(
         start = max(log.start, first.get(partition, -1), kept_before.get(partition, -1))
         first_recent = recent.get(partition, -1)
         # A record from the future keeps nothing, because a broker then goes by the age of the segment's file.
-        if first_recent < 0 or first_recent == future.get(partition):
+        if first_recent < 0 or first_recent == future.get(partition) or new.age_ms <= SOON_MS:
             first_recent = log.stop
         if offsets := range(start, min(log.stop, first_recent, kept_after[partition])):
             expiring[partition] = offsets
