@@ -71,8 +71,8 @@ document.querySelector("#theme")?.addEventListener("click", toggleTheme);
 document.querySelector("#local-time")?.addEventListener("click", toggleLocalTime);
 document.querySelector("#unencrypted")?.toggleAttribute("hidden", isSecureContext);
 if (document.querySelector("#apply")) document.querySelector("#reset").addEventListener("input", outdatePreview);
-startDrafts();
 showTimes(document);
 highlightJson(document);
 startLiveUpdates();
 startSearch();
+startDrafts(); // last, because it fails if the browser blocks this site's storage
