@@ -1,5 +1,6 @@
 """The rows of SQLModel and SQLAlchemy, which validate nothing and which a commit empties."""
 
+import json
 from decimal import Decimal
 from typing import Any
 
@@ -73,3 +74,13 @@ def test_a_table_is_refused_for_reading(model):
 def test_the_advised_way_gives_a_row_its_types():
     fields = ModelReader(ParcelFields).from_json(None, b'{"id":1,"price":"1.50"}')
     assert Parcel.model_validate(fields).price * 2 == 3
+
+
+@pytest.mark.parametrize("model", [ParcelFields, Parcel])
+def test_a_dict_is_validated_and_written_as_a_row(model):
+    writer = ModelWriter(model)
+    assert json.loads(writer.as_json({"id": "1", "price": 1.5})) == {"id": 1, "price": "1.5"}
+    with pytest.raises(InvalidValue, match=r"price: .*valid decimal"):
+        writer.as_json({"id": 1, "price": "free"})
+    with pytest.raises(InvalidValue, match=r"has no field .prize"):
+        writer.as_json({"id": 1, "prize": 1.5})

@@ -657,6 +657,21 @@ def test_a_default_is_written_as_its_fields_type_and_the_instance_is_unchanged()
         ModelWriter(Priced).as_json(Priced.model_construct(price=5))
 
 
+def test_a_default_is_converted_inside_a_list_and_in_an_inherited_slot():
+    @dataclass(frozen=True, slots=True)
+    class Voucher(Discount):
+        code: str = "a"
+
+    model = create_model("Row", prices=(list[Decimal], [0]), voucher=(Voucher, Voucher()))
+    assert ModelWriter(model).as_json(model()) == b'{"prices":["0"],"voucher":{"amount":"0","code":"a"}}'
+
+
+def test_a_default_that_becomes_a_secret_is_not_stored_as_asterisks():
+    model = create_model("Row", password=(SecretStr, "hunter2"))
+    with pytest.raises(InvalidValue, match="would be stored as asterisks"):
+        ModelWriter(model).as_json(model())
+
+
 def test_a_default_is_written_as_its_fields_type_in_avro():
     model = create_model("Row", name=(Decimal, 0))
     writer, schema = ModelWriter(model), parse(Source(SchemaType.AVRO, SCHEMAS[SchemaType.AVRO]))

@@ -216,3 +216,30 @@ def test_a_class_that_only_its_holder_has_built_is_written():
 
     assert not Inner.__pydantic_complete__
     assert ModelWriter(Event).as_json({"who": {"later": {"name": "ann"}}}) == b'{"who":{"later":{"name":"ann"}}}'
+
+
+@pytest.mark.parametrize("shape", [lambda fields: {"user": fields}, str])
+def test_a_further_field_is_refused_although_its_class_writes_it_in_another_shape(shape):
+    class Reshaped(UserWithToken):
+        @model_serializer(mode="wrap")
+        def reshape(self, handler):
+            return shape(handler(self))
+
+    model = create_model("Login", user=(User, ...))
+    with pytest.raises(InvalidValue, match="a Reshaped has fields that the schema of User lacks: token"):
+        ModelWriter(model).as_json(model(user=Reshaped(name="a")))
+
+
+def test_a_model_without_subclasses_is_written_once_and_may_compute_any_instance():
+    calls = []
+
+    class Report(BaseModel):
+        @computed_field
+        def author(self) -> Any:
+            calls.append(1)
+            return Undecorated("a")
+
+    class Undecorated(Checked):
+        """Pydantic's polymorphic dump of it crashes the process."""
+
+    assert (ModelWriter(Report).as_json(Report()), calls) == (b'{"author":{"name":"a"}}', [1])

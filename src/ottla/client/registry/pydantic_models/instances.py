@@ -12,6 +12,7 @@ from copy import copy
 from datetime import date, datetime
 from decimal import Decimal
 from functools import lru_cache
+from types import MemberDescriptorType
 from typing import Any, Final
 from uuid import UUID
 
@@ -103,22 +104,20 @@ def with_typed_defaults(value: Any) -> Any:
     value, defaults = copy(value), _typed_defaults(value.__class__)
     for name, item in _fields(value, names):
         is_default = name in defaults and type(item) is type(names[name].default) and item == names[name].default
-        typed = defaults[name] if is_default else with_typed_defaults(item)
+        typed = with_typed_defaults(defaults[name] if is_default else item)
         if name in getattr(value, "__dict__", ()):
             value.__dict__[name] = typed  # an assignment would mark a SQLModel row as changed
-        elif name in getattr(value, "__slots__", ()):
+        elif isinstance(getattr(value.__class__, name, None), MemberDescriptorType):  # a slot
             object.__setattr__(value, name, typed)
     return value
 
 
 @lru_cache(maxsize=1024)
 def _typed_defaults(cls: type) -> dict[str, object]:
-    """Return the default of each field, converted to the field's type, if it has another."""
+    """Return the default of each field, converted to the field's type."""
     found = {}
     for name, field in (written_fields(cls) or {}).items():
         annotation: Any = field.type if isinstance(field, dataclasses.Field) else field.annotation
         with suppress(Exception):  # many fields have no default, and a type may need its model's configuration
-            typed = TypeAdapter(annotation).validate_python(field.default)
-            if type(typed) is not type(field.default):
-                found[name] = typed
+            found[name] = TypeAdapter(annotation).validate_python(field.default)
     return found

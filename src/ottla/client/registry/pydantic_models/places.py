@@ -349,7 +349,7 @@ class Model:
 
     def unknown_keys(self, keys: Iterable[str]) -> list[str]:
         """Return the keys that validation would silently drop, if the program has left that to Pydantic's default."""
-        if self.sets_extra or self.is_guarded or self._has_custom_init:
+        if self.sets_extra or self.is_guarded or (self._has_custom_init and not is_sqlmodel(self.cls)):
             return []
         known = {key for field in self.fields.values() for key in field.read_keys}
         return [key for key in keys if key not in known and key not in self._computed]
@@ -460,6 +460,11 @@ def choices_of(union: Part) -> list[Part]:
 
 def _pair(model: Model | None, result: Any) -> tuple[Model | None, Any]:
     return model, result
+
+
+def is_sqlmodel(cls: type) -> bool:
+    """SQLModel overrides `__init__` and `model_validate`, but unlike a program's own code it renames no key."""
+    return hasattr(cls, "__sqlmodel_relationships__")
 
 
 def is_custom(function: object) -> bool:

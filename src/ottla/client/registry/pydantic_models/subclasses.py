@@ -7,8 +7,9 @@ To find such fields, Pydantic writes the value a second time, with `polymorphic_
 instance by its own class. A further field that only this second output has would be lost. That output is never stored
 and only its names are compared, because a subclass may undo a mask of its base class.
 
-Pydantic cannot do this for a subclass that has no serializer of its own, such as a standard dataclass. For those, the
-stored output itself must have the further fields as often as the value has such instances.
+Pydantic cannot do this for a subclass that has no serializer of its own, such as a standard dataclass. And a subclass
+with a `model_serializer` need not write its fields under their names. For those two, the stored output itself must
+have the further fields as often as the value has such instances.
 """
 
 import json
@@ -51,11 +52,14 @@ class _Classes(NamedTuple):
     """Those among the declared classes."""
     without_serializer: set[type]
     """Those that have no serializer of their own."""
+    with_model_serializer: set[type]
 
 
 def refuse_dropped_fields(instances: Instances, stored: Any, dump_by_own_class: Callable[[], Any], model: type) -> None:
     """Raise `Mismatch` if `stored`, the JSON or the dump that `model` has written, lacks a subclass's further field."""
     classes = _analysed(frozenset([model, *[type(instance) for instance, _ in instances]]))
+    if not any(cls.__subclasses__() for cls in classes.declared):
+        return  # no field can be lost, so do not run the program's serializers twice or risk a crash of Pydantic
     try:
         whole = None if _would_crash(classes) else dump_by_own_class()
     except Exception:  # a further field may hold a cycle, for example
@@ -63,10 +67,12 @@ def refuse_dropped_fields(instances: Instances, stored: Any, dump_by_own_class: 
     if whole is None:
         _count(instances, classes.declared, stored)
         return
-    if not (isinstance(stored, bytes) and stored == whole):
+    counted = classes.without_serializer
+    if not _are_equal(stored, whole):
         _compare(instances, classes.declared, _parsed(stored), _parsed(whole))
-    if classes.without_serializer:
-        _count([each for each in instances if type(each[0]) in classes.without_serializer], classes.declared, stored)
+        counted = counted | classes.with_model_serializer
+    if counted:
+        _count([each for each in instances if type(each[0]) in counted], classes.declared, stored)
 
 
 def _compare(instances: Instances, declared: _Declared, stored: Any, whole: Any) -> None:
@@ -127,7 +133,12 @@ def _analysed(classes: frozenset[type]) -> _Classes:
         declared,
         pydantic_dataclasses=[cls for cls in declared if hasattr(cls, "__is_pydantic_dataclass__")],
         without_serializer={cls for cls in classes if "__pydantic_serializer__" not in vars(cls)},
+        with_model_serializer={cls for cls in classes if _has_model_serializer(cls)},
     )
+
+
+def _has_model_serializer(cls: Any) -> bool:
+    return hasattr(cls, "__pydantic_decorators__") and bool(cls.__pydantic_decorators__.model_serializers)
 
 
 def _declared_by(classes: Iterable[Any]) -> dict[type, list[ModelField]]:
@@ -172,6 +183,13 @@ def _would_crash(classes: _Classes) -> bool:
 
 
 # ---- outputs
+
+
+def _are_equal(stored: Any, whole: Any) -> bool:
+    try:
+        return bool(stored == whole)
+    except Exception:  # a dump may hold any object, such as an array of NumPy
+        return False
 
 
 def _parsed(output: Any) -> Any:
