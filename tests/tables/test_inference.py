@@ -97,6 +97,43 @@ def test_an_id_is_joined_with_a_key(ask, warned, keys, ids):
     assert (ask(topic, "select count(*) from t a join t b on a.id = b._key order by 1"), warned) == ([[1]], [])
 
 
+@pytest.mark.parametrize("keys", [["7", "007"], ["7", "guest"]])
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select count(*) from t a join t b on a.id = b._key",
+        "select count(*) from t a join t b on (b.other = a.id)",
+        "select count(*) from t where _key in (select id from t)",
+    ],
+)
+def test_an_id_that_is_joined_with_text_is_compared_as_text(ask, warned, keys, query):
+    topic = Topic([json.dumps({"id": one, "other": key}) for one, key in zip("78", keys, strict=True)], keys=keys)
+    assert (ask(topic, query), warned) == ([[1]], [])
+
+
+@pytest.mark.parametrize("convert", [str, float])
+@pytest.mark.parametrize(
+    ("query", "answers"),
+    [
+        ("select sum(x) from t union all select sum(x * 0.125) from t order by 1", ["0.46875", "3.75"]),
+        ("select case when count(*) = 0 then sum(x) else sum(x) * 0.125 end from t", ["0.46875"]),
+        ("select value from (unpivot (select sum(x) a, sum(x * 0.125) b from t) on a, b)", ["3.75", "0.46875"]),
+    ],
+)
+def test_sums_with_different_decimal_places_are_not_rounded_where_they_meet(ask, convert, query, answers):
+    assert ask(cells(*map(convert, ["1.25", "2.5"])), query) == [[Decimal(answer)] for answer in answers]
+
+
+def test_sums_with_the_same_decimal_places_stay_exact_in_a_union(ask):
+    query = "select sum(x) from t union all select sum(x * 1.19)::decimal(9,2) from t order by 1"
+    assert ask(cells(0.1, 0.2), query) == [[Decimal("0.3")], [Decimal("0.36")]]
+
+
+def test_rounding_is_also_found_beside_fields_without_a_type(ask):
+    topic = Topic(['{"x": 1.25, "a": null, "b": {"c": null, "d": [], "e": {}}, "f": [1, "a"], "F": 1}'])
+    assert ask(topic, "select least(sum(x), 0.125) from t") == [[Decimal("0.125")]]
+
+
 @pytest.mark.parametrize("convert", [str, float])
 @pytest.mark.parametrize(
     ("expression", "answer"),

@@ -13,6 +13,7 @@ from ottla.client.registry import RegistryClient, RegistrySettings, RegistryUnav
 from ottla.schemas.wire import frame, frame_in_header
 from ottla.tables import RecordMismatch, TableError, read_topic
 from ottla.tables.columns import JSON
+from tests.cli.harness import Ottla
 
 NOON = datetime(2026, 5, 4, 12, tzinfo=UTC)
 
@@ -329,3 +330,12 @@ def test_a_schema_that_declares_billions_of_fields_is_cut_short(register, fill, 
     levels = {f"l{at}": {"properties": {name: {"$ref": f"#/$defs/l{at + 1}"} for name in "abcd"}} for at in range(15)}
     fill(register(Schema(json.dumps({"$ref": "#/$defs/l0", "$defs": levels | {"l15": {}}}), "JSON"))({}))
     assert read().to_arrow().schema.names[:4] == list("abcd")
+
+
+def test_a_declared_double_is_no_amount_even_if_types_are_inferred_on_request(
+    ottla_broker, fill, register, capsys, monkeypatch
+):
+    fill(register(avro(weight="double", price="string"))({"weight": 0.5, "price": "12"}))
+    options = ("--infer-types", "--csv", "-b", ottla_broker.address, "--registry", ottla_broker.registry_url)
+    result = Ottla(capsys, monkeypatch)("sql", "select typeof(weight), typeof(price) from t", *options)
+    assert result.out.splitlines()[1] == "DOUBLE,BIGINT"

@@ -59,6 +59,7 @@ def test_a_field_that_is_absent_cast_or_only_grouped_is_not_ordered(text):
     ("values", "cell", "option"),
     [
         (["7", "100", "<0.5", "3"], "<0.5", "--on-error column --type x=double"),
+        (["9", "<0.5", "<0.5", "<1", "100"], "<0.5", "--on-error column --type x=double"),
         ([7, 100, "-", "-", "-"], "-", "--on-error column --type x=double"),
         (["1", "1", "1", "W"], "W", "--on-error column --type x=double"),
         (["1.9", "1.10"], "1.10", "--type x=double"),

@@ -24,7 +24,9 @@ _WITH_UNIT: Final = r"[+-]?(\p{Sc} ?-?\d[\d.,]*|[A-Z]{3} -?\d[\d.,]*[.,]\d\d|\d[
 """Such as `$9.50`, `CHF 9.50`, `12 %` or `3 kg`. Without its cents, `INV 950` is taken for a code."""
 _DATE: Final = r"(\d{4}[-/]\d\d?[-/]\d\d?|\d\d?[-/.]\d\d?[-/.]\d{4}|\pL{3,9} \d\d?,? \d{4}|\d\d?[- ]\pL{3,9}[- ]\d{4})"
 _TIME: Final = rf"({_DATE}[T ])?\d?\d:\d\d[\d:.,+\- APMZUTC]*|{_DATE}"
-_VALUE: Final = f"^({_NUMERAL}|{_WITH_UNIT}|{_TIME})$"
+_BOUND: Final = "([<>≤≥]=? ?)?"
+"""As in `<0.5`. A laboratory may report most of its measurements so."""
+_VALUE: Final = f"^({_BOUND}{_NUMERAL}|{_WITH_UNIT}|{_TIME})$"
 _SHOWN_CHARACTERS: Final = 40
 
 

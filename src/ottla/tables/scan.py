@@ -203,8 +203,16 @@ class TopicScan:
             self._infer()
         return bool(paths)
 
+    def prefer_doubles(self) -> bool:
+        """Infer decimals only where doubles cannot hold the values, and return whether a type has changed."""
+        before = self.inferred
+        if self.options.prefers_decimals:
+            self.options = replace(self.options, prefers_decimals=False)
+            self._infer()
+        return self.inferred != before
+
     def _inference_from(self, parts: list[Ranges], *, is_strict: bool = False) -> TableInference:
-        fields = [(path, leaf) for path, leaf in leaves_of(self._decoded) if self._is_inferred(path)]
+        fields = [(path, leaf) for path, leaf in leaves_of(self._decoded) if self._is_inferred(path, leaf)]
         inference = TableInference(fields, self.options.rules)
         if inference or is_strict:
             with closing(self._chunks(parts)) as chunks:
@@ -212,9 +220,10 @@ class TopicScan:
                     inference.add(self._batch(chunk, is_strict=is_strict))
         return inference
 
-    def _is_inferred(self, path: Path) -> bool:
-        """What Avro or Protobuf declares keeps its type, unless the user asks for inference."""
-        is_declared = self._decoder_of(path).has_declared_types and not self.options.infer_types
+    def _is_inferred(self, path: Path, leaf: pa.DataType) -> bool:
+        """What Avro or Protobuf declares keeps its type, except a string if the user asks for inference."""
+        is_requested = self.options.infer_types and leaf == pa.string()
+        is_declared = self._decoder_of(path).has_declared_types and not is_requested
         return self._is_learnt(path[0]) and not (self._is_given(path) or is_declared or path in self._kept_as_text)
 
     def _take_types(self, inference: TableInference, *, is_final: bool) -> None:

@@ -19,8 +19,9 @@ from pyarrow import types
 
 from ottla.inputs.doubts import doubt
 from ottla.tables.columns import JSON, NO_FIELDS, replaced
-from ottla.tables.errors import RecordMismatch, TableError
+from ottla.tables.errors import Path, RecordMismatch, TableError
 from ottla.tables.queries.refusals import explained
+from ottla.tables.queries.rounding import rounds_decimals
 from ottla.tables.queries.statements import check_is_query, mentions
 from ottla.tables.queries.stops import Stops
 from ottla.tables.queries.topics import QueryTopics
@@ -41,6 +42,7 @@ _MISSING_TABLE: Final = re.compile(r"Table with name ([\w.-]+) does not exist!")
 _CIRCULAR_CTE: Final = re.compile(r'Circular reference to CTE "([\w.-]+)"')
 """The error for a missing table whose name a CTE reuses, as in `WITH orders AS (FROM orders)`."""
 _TABLE_IN_TREE: Final = re.compile(r'(?:"schema_name":"([^"]+)",)?"table_name":"([^"]+)"')
+_NEEDS_TEXT: Final = re.compile(r"when casting from source column|Cannot compare values of type")
 _STRING: Final = re.compile(r"(?<!\[)'[^']*'")
 """A constant, unless it names a field, as in `trade['E']`."""
 _AS_TEXT: Final = ("uhugeint", "bignum", "bit", "time with time zone", "variant")
@@ -102,9 +104,12 @@ class _Attempt:
                 return None
             raise
         except _Refusal as refusal:
-            if self._change_columns(self._scans) or self._join_as_text(str(refusal)):
+            texts = [path for scan in self._scans for path in scan.paths_of(pa.string())]
+            if self._change_columns(self._scans) or (_NEEDS_TEXT.search(str(refusal)) and self._join_as_text(texts)):
                 return None
             raise TableError(explained(str(refusal), self._scans, self._words)) from None
+        if self._join_as_text(path for stream in self._streams.values() for path in stream.stops.joined_codes):
+            return None
         # DuckDB answers without a read if a type rules out every row, as it does for a field that is always null.
         unread = [stream.scan for stream in self._streams.values() if not stream.was_read]
         return None if schema is None or (self._words.reads_rows and self._change_columns(unread)) else schema
@@ -117,10 +122,21 @@ class _Attempt:
             or any([scan.infer_from_all() for scan in scans])
         )
 
-    def _join_as_text(self, error: str) -> bool:
-        """Ids may all be numbers while one key is `guest`. DuckDB cannot convert that key, but can join the strings."""
-        names = self._words.joined_by_key() if "when casting from source column" in error else set()
+    def _join_as_text(self, texts: Iterable[Path]) -> bool:
+        """Keep as text the fields that the query joins with these fields of text, and return whether there are any.
+
+        Ids may all be numbers while a key is `guest` or `007`. DuckDB would fail at `guest`, and join 7 with `007`.
+        """
+        names = {name for path in texts for name in self._words.joined_with(path[-1])}
         return any([scan.keep_as_text(names) for scan in self._scans])
+
+    def _prefer_doubles(self, database: Any) -> bool:
+        """Give up the inferred decimals if DuckDB would round them, and return whether that has changed a column."""
+        scans = [scan for scan in self._scans if any(types.is_decimal(one.type) for one in scan.inferred.values())]
+        if not scans or not self._words.reads_rows:
+            return False
+        tables = {name: stream.schema for name, stream in self._streams.items()}
+        return rounds_decimals(database, self._text, tables) and any([scan.prefer_doubles() for scan in scans])
 
     def _unknown_names(self) -> list[str]:
         """The options apply to all topics of the query, so a field that they name need be in only one of them."""
@@ -135,7 +151,7 @@ class _Attempt:
                 database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false; SET lock_configuration = true")
                 check_is_query(database, self._text)
                 relation = _without_lossy_types(self._bind(database, named))
-                if self._topics.settle(self._streams):
+                if self._topics.settle(self._streams) or self._prefer_doubles(database):
                     return None
                 if unknown := self._unknown_names():
                     listed = self._scans[0].listed_names
@@ -199,6 +215,7 @@ class _Stream:
 
     Attributes:
         renamed: The fields that have another name in SQL.
+        schema: The columns that DuckDB gets.
     """
 
     def __init__(self, scan: TopicScan, words: Words, errors: list[Exception]) -> None:
@@ -207,14 +224,14 @@ class _Stream:
         self.stops = Stops(scan, words)
         self._stops_lock = Lock()  # DuckDB may read a topic twice at the same time
         self._columns = replaced(pa.struct(scan.schema), {NO_FIELDS: JSON})
-        self._schema = pa.schema(_for_duckdb(self._columns, self.renamed))
+        self.schema = pa.schema(_for_duckdb(self._columns, self.renamed))
         self.was_read = False
 
     def __arrow_c_schema__(self) -> object:
-        return self._schema.__arrow_c_schema__()
+        return self.schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return pa.RecordBatchReader.from_batches(self._schema, self._batches()).__arrow_c_stream__()
+        return pa.RecordBatchReader.from_batches(self.schema, self._batches()).__arrow_c_stream__()
 
     def _batches(self) -> Iterator[pa.RecordBatch]:
         try:
@@ -222,7 +239,7 @@ class _Stream:
             for batch in self.scan.batches(pa.schema(self._columns), absent_names=self.stops.absent_names):
                 with self._stops_lock:
                     self.stops.add(batch)
-                yield _viewed_as(batch, self._schema)
+                yield _viewed_as(batch, self.schema)
         except Exception as error:
             self._errors.append(error)
             raise

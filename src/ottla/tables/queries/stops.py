@@ -31,6 +31,9 @@ class Stops:
         texts = scan.paths_of(pa.string()) if self._checks_text else []
         self._ordered = {path for path in texts if words.may_order(path[-1])}
         self._equalities = {path: _Equality(found) for path in texts if (found := words.equated_with(path[-1]))}
+        self._joined = {path for path in texts if words.joined_with(path[-1])}
+        self.joined_codes: set[Path] = set()
+        """The joined fields of text that have a cell such as `007`, which DuckDB would take for the number 7."""
         watched = [path for path in texts if path in self._ordered or path in self._equalities]
         self._texts = {path: DoubtfulText(path, scan.options.rules) for path in watched}
         objects = scan.possible_maps() if words.asks_for_names else ()
@@ -39,6 +42,9 @@ class Stops:
     def add(self, rows: pa.RecordBatch) -> None:
         for path in self._texts:
             self._add(path, values_at(rows[path[0]], path[1:]))
+        for path in self._joined - self.joined_codes:
+            if matching(values_at(rows[path[0]], path[1:]), r"^[+0]\d+$|^\d+[eE]\d+$").true_count:
+                self.joined_codes.add(path)
 
     def _add(self, path: Path, texts: pa.Array) -> None:
         self._texts[path].add(texts)

@@ -74,12 +74,14 @@ class Words:
             return [self._uncast[at]]
         return before[-2:-1] if before[1:] and before[-1] in _EQUALITY else []
 
-    def joined_by_key(self) -> set[str]:
-        """Return the names on both sides of each condition such as `o.customer = c._key`, and of `using (_key)`."""
-        tokens = [token.strip('"') for token, after in pairwise([*self._tokens, ""]) if "." not in (token, after)]
+    def joined_with(self, name: str) -> set[str]:
+        """Return the tokens opposite a name, as in `o.id = c._key`, `id in (select _key ...)` or `using (_key)`."""
+        tokens = [token.strip('"') for token, after in pairwise([*self._uncast, ""]) if "." not in (token, after)]
+        tokens = [token for token in tokens if token not in ("(", "not", "select", "distinct")]
         triples = zip(tokens, tokens[1:], tokens[2:], strict=False)
-        sides = [{left, right} for left, middle, right in triples if middle == "="]
-        return {name for names in sides if "_key" in names for name in names} | ({"_key"} & set(tokens))
+        pairs = [(left, right) for left, middle, right in triples if middle in _EQUALITY]
+        pairs += [(token, token) for before, token in pairwise(tokens) if before == "using"]
+        return {other for pair in pairs for one, other in (pair, pair[::-1]) if one == name.lower()}
 
 
 def _with_inner_queries(tokens: list[str]) -> list[str]:
