@@ -15,7 +15,7 @@ from ottla.protocol.messages.offset_commit import (
     OffsetCommitRequestTopic,
 )
 from ottla.protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest
-from ottla.testing import EmbeddedBroker
+from ottla.testing import EmbeddedBroker, WaitTimeout
 from ottla.testing.disturbance_names import NONE_HAPPENED, parse_disturbances
 from tests.support import streams
 from tests.support.batches import batch
@@ -138,6 +138,18 @@ def test_a_commit_in_a_transaction_is_lost_too(ottla_broker, new_consumer, new_p
     assert raised.value.args[0].txn_requires_abort()
     producer.abort_transaction()
     assert "lost-ack" not in ottla_broker.report()
+
+
+def test_a_wait_allows_twice_the_time_after_a_disturbance(ottla_broker, new_consumer):
+    ottla_broker.produce("t", "x")
+    consumer = new_consumer()
+    record = consumer.poll(30)
+    with pytest.raises(WaitTimeout, match=r"within 0\.05 s"):
+        ottla_broker.wait_for_zero_lag("g", timeout=0.05)
+    with pytest.raises(KafkaException, match="UNKNOWN_MEMBER_ID"):
+        consumer.commit(record, asynchronous=False)
+    with pytest.raises(WaitTimeout, match=r"within 0\.1 s"):
+        ottla_broker.wait_for_zero_lag("g", timeout=0.05)
 
 
 def test_a_commit_from_outside_the_group_is_spared(ottla_broker):

@@ -632,7 +632,7 @@ class EmbeddedBroker:
     ) -> Wait[list[ConsumerRecord]]:
         where = repr(topic) if partition is None else f"{topic!r} partition {partition}"
         check = partial(self._service.check_records, topic, count, partition)
-        return Wait(self, f"{count} record(s) in {where}", check, timeout)
+        return Wait(self, self._participant.is_disturbed, f"{count} record(s) in {where}", check, timeout)
 
     def _group_wait(self, group: str, members: int | None, timeout: float) -> Wait[list[str]]:
         expected = f"group {group!r} to be stable" + ("" if members is None else f" with {members} member(s)")
@@ -646,10 +646,11 @@ class EmbeddedBroker:
                 patience_ends = min(patience_ends, real_monotonic() + POSITION_SECONDS)
                 raise
 
-        return Wait(self, expected, check, timeout)
+        return Wait(self, self._participant.is_disturbed, expected, check, timeout)
 
     def _lag_wait(self, group: str, topic: str | None, timeout: float) -> Wait[None]:
-        return Wait(self, f"group {group!r} to have no lag", partial(self._service.check_no_lag, group, topic), timeout)
+        check = partial(self._service.check_no_lag, group, topic)
+        return Wait(self, self._participant.is_disturbed, f"group {group!r} to have no lag", check, timeout)
 
 
 def _coordinator_key(group: str | None, transactional_id: str | None) -> tuple[str, bool]:

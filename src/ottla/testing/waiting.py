@@ -65,8 +65,11 @@ class Wait[T]:
 
     _result: T
 
-    def __init__(self, broker: Reporting, expected: str, check: Callable[[], T], timeout: float) -> None:
+    def __init__(
+        self, broker: Reporting, is_disturbed: Callable[[], bool], expected: str, check: Callable[[], T], timeout: float
+    ) -> None:
         self._broker = broker
+        self._is_disturbed = is_disturbed
         self._expected = expected
         self._check = check
         self._timeout = timeout
@@ -89,15 +92,19 @@ class Wait[T]:
 
     def _pauses(self, hint: str) -> Iterator[float]:
         __tracebackhide__ = True
-        deadline = real_monotonic() + self._timeout
+        began, limit = real_monotonic(), self._timeout
         while True:
             started = real_monotonic()
             try:
                 self._result = self._check()
                 return
             except NotYet as seen:
-                if started >= deadline:
-                    message = f"expected {self._expected} within {self._timeout:g} s, but saw {seen}{hint}"
+                if started >= began + limit and self._is_disturbed():
+                    # The application has to repeat its work. A consumer that commits every five seconds needs
+                    # more than ten if its first commit is lost.
+                    limit = 2 * self._timeout
+                if started >= began + limit:
+                    message = f"expected {self._expected} within {limit:g} s, but saw {seen}{hint}"
                     raise WaitTimeout(message) from BrokerReport(self._broker.report(), id(self._broker))
             yield max(POLL_SECONDS, real_monotonic() - started)  # an expensive check leaves the broker half its time
 
