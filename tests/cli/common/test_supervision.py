@@ -152,8 +152,27 @@ def test_a_failed_commit_of_an_earlier_rebalance_does_not_fail_the_stop(ottla, o
     with ottla_broker.faults.error("OffsetCommit", "REBALANCE_IN_PROGRESS", times=None):
         spawn(f"consume other {options}")
         read_until(process.stderr, b"not committed")
-    read_until(process.stdout, b"two")
+    ottla("produce", "t", "-b", ottla_broker.address, stdin=b"three\n")
+    read_until(process.stdout, b"three")
     assert signal_until_exit(process, signal.SIGTERM) == 143
+
+
+@pytest.mark.ottla(disturb="lost-commit")
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+@pytest.mark.parametrize("interval_ms", [1, 600_000], ids=["on the way", "at the end"])
+def test_a_lost_commit_neither_fails_a_read_nor_prints_a_record_twice(ottla, ottla_broker, protocol, interval_ms):
+    ottla_broker.produce("t", "one")
+    settings = ("-X", f"group.protocol={protocol}", "-X", f"auto.commit.interval.ms={interval_ms}")
+    code, out, _ = ottla("consume", "t", "-g", "g", "--until", "end", "-b", ottla_broker.address, *settings)
+    assert (code, out, sum(ottla_broker.lag("g").values())) == (0, "one\n", 0)
+    assert "lost-commit in group 'g'" in ottla_broker.report()
+
+
+def test_a_read_fails_if_its_last_commit_is_refused_again_and_again(ottla, ottla_broker):
+    ottla_broker.produce("t", "one")
+    ottla_broker.faults.error("OffsetCommit", "REBALANCE_IN_PROGRESS", times=None)
+    code, out, _ = ottla("consume", "t", "-g", "g", "--until", "end", "-b", ottla_broker.address)
+    assert (code, out) == (1, "one\n")
 
 
 def test_an_idle_consumer_ends_with_its_reader(ottla, spawn):

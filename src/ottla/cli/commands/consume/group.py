@@ -14,8 +14,10 @@ from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.commands.consume.standalone import ReadRange
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
+from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer, core_of
 from ottla.client.consumer.fetch_settings import FetchSettings
+from ottla.client.consumer.poller import LAST_COMMIT_ATTEMPTS
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.requests.positions import Anchor
@@ -98,6 +100,8 @@ class GroupReader(RebalanceListener):
         self._pending: PendingBatch | None = None
         self._positions: dict[TopicPartition, int] = {}
         self._uncommitted: dict[TopicPartition, int] = {}
+        self._written_before_loss: dict[TopicPartition, int] = {}
+        """The uncommitted positions of lost partitions. If those come straight back, no record is printed twice."""
         self._committing = asyncio.Lock()
         self._revocation_error: KafkaError | None = None
         self._has_committed = False
@@ -144,7 +148,7 @@ class GroupReader(RebalanceListener):
         while self._limit is None or self._printer.count < self._limit:
             # Looking for the end visits every partition, so it waits until a poll has found no batch in the buffer.
             is_idle = not has_received and self._pending is None and not self._received
-            if is_idle and self._backlog is not None and await self._outages.attempt(self._backlog.is_finished()):
+            if is_idle and self._backlog is not None and await self._finish(self._backlog):
                 return
             has_received = await self._poll(0 if has_received else POLL_MS)
             await self._print()
@@ -154,6 +158,19 @@ class GroupReader(RebalanceListener):
         if self._group.enable_auto_commit:
             with suppress(KafkaError):  # about records that were not requested
                 await self._skip_trailing_markers()
+
+    async def _finish(self, backlog: Backlog) -> bool:
+        """Commit if the end is reached. If the group has moved on and refuses that, the member first joins again."""
+        if not await self._outages.attempt(backlog.is_finished()):
+            return False
+        try:
+            await self._commit()
+        except _REBALANCE_ERRORS:
+            backlog.refused_commits += 1
+            if backlog.refused_commits >= LAST_COMMIT_ATTEMPTS:
+                raise
+            return False
+        return True
 
     async def _skip_trailing_markers(self) -> None:
         """Read on to each partition's next record or end, so that markers and aborted records do not remain as lag."""
@@ -249,6 +266,10 @@ class GroupReader(RebalanceListener):
             raise self._revocation_error
 
     async def on_assigned(self, partitions: Sequence[TopicPartition]) -> None:
+        written, self._written_before_loss = self._written_before_loss, {}
+        for partition in written.keys() & partitions:
+            if written[partition] > (self._consumer.known_position(partition) or 0):
+                self._consumer.seek(partition, written[partition])
         if not self._is_quiet and partitions:
             say("reading " + ", ".join(map(str, sorted(partitions))))
 
@@ -274,5 +295,6 @@ class GroupReader(RebalanceListener):
         if self._pending is not None and self._pending.partition in partitions:
             self._pending = None
         for partition in partitions:
-            self._uncommitted.pop(partition, None)
+            if partition in self._uncommitted:
+                self._written_before_loss[partition] = self._uncommitted.pop(partition)
             self._positions.pop(partition, None)
