@@ -37,8 +37,8 @@ def test_a_bad_order_does_not_hold_up_the_next(
     place(ottla_broker, "unicorn", "tea")
     ship_all(ottla_broker)
     assert "item='tea'" in capsys.readouterr().out
-    (dead,) = ottla_broker.records("shipping.dead")
-    assert b"unicorn" in dead.value
+    (dead,) = {letter.value for letter in ottla_broker.records("shipping.dead")}  # a letter can repeat too
+    assert b"unicorn" in dead
     assert sum(ottla_broker.lag("shipping").values()) == 0
 
 

@@ -26,9 +26,16 @@ def create_consumer(bootstrap: str, registry_url: str) -> Consumer[bytes, Order]
 
 
 async def work(consumer: Consumer[bytes, Order], *, until_end: bool = False) -> None:
+    shipped: set[tuple[int, int]] = set()
+
+    async def handle(record: ConsumerRecord[bytes, Order]) -> None:
+        if (record.partition, record.offset) not in shipped:
+            await ship(record)
+            shipped.add((record.partition, record.offset))
+
     async with consumer:
         await consumer.subscribe("orders")
-        await consumer.process(ship, concurrency=16, on_error=DEAD_LETTERS, stop_on_signal=True, until_end=until_end)
+        await consumer.process(handle, concurrency=16, on_error=DEAD_LETTERS, stop_on_signal=True, until_end=until_end)
 
 
 if __name__ == "__main__":

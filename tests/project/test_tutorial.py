@@ -2,6 +2,7 @@
 
 import shlex
 import signal
+import subprocess
 import sys
 from contextlib import ExitStack, closing
 from dataclasses import replace
@@ -23,6 +24,12 @@ def test_the_example_has_the_finished_files():
     finished = {block.value: block.text + "\n" for block in blocks(PAGE) if block.mark == "file"}
     example = ROOT / "examples/fastapi_shop"
     assert finished == {file.name: file.read_text(encoding="utf-8") for file in example.glob("*.py")}
+
+
+def test_the_example_survives_the_disturbances():
+    command = [sys.executable, "-m", "pytest", "-pno:cacheprovider", "--ottla-disturb=all", "fastapi_shop"]
+    done = subprocess.run(command, cwd=ROOT / "examples", capture_output=True, text=True, check=False)
+    assert (done.returncode, "2 disturbances happened" in done.stdout) == (0, True), done.stdout
 
 
 class Terminals(ExitStack):

@@ -5,7 +5,8 @@ import { startBroker } from "./broker.js";
 
 // Your application.
 async function pay(address) {
-  const producer = new Kafka({ brokers: address.split(","), logLevel: logLevel.NOTHING }).producer();
+  const kafka = new Kafka({ brokers: address.split(","), logLevel: logLevel.NOTHING });
+  const producer = kafka.producer({ idempotent: true, maxInFlightRequests: 1 }); // or a retry could pay twice
   await producer.connect();
   try {
     await producer.send({ topic: "receipts", messages: [{ value: "paid" }] });

@@ -5,6 +5,7 @@ import pytest
 from ottla.client import GroupSettings, NewRecord, ProducerSettings, sync
 from ottla.client.consumer.poller import LAST_COMMIT_ATTEMPTS
 from ottla.errors import UnknownMemberId
+from tests.support.pages import ROOT, blocks
 
 pytestmark = pytest.mark.ottla(disturb="lost-commit")
 BOTH_PROTOCOLS = pytest.mark.parametrize("protocol", ["classic", "consumer"])
@@ -59,3 +60,12 @@ def test_a_group_that_refuses_every_commit_ends_the_read_with_its_error(ottla_br
     with member(ottla_broker, "consumer") as consumer, pytest.raises(UnknownMemberId):
         consumer.process(handled.append, until_end=True)
     assert 2 < len(handled) <= 2 * LAST_COMMIT_ATTEMPTS
+
+
+@pytest.mark.slow
+def test_the_manuals_own_loop_repeats_the_batch_and_commits_it(ottla_broker, capsys):
+    ottla_broker.produce("orders", "tea")
+    (loop,) = [block.text for block in blocks(ROOT / "docs/client/commits.md") if block.language == "python"]
+    exec(loop.replace("localhost:9092", ottla_broker.address), {})
+    assert capsys.readouterr().out == "storing tea\n" * 2
+    assert sum(ottla_broker.lag("billing").values()) == 0
