@@ -101,6 +101,7 @@ COMPILED: Final = (
     "client/registry/explaining.py",
     "client/requests/fetch_session.py",
     "client/runtime/loop_guard.py",
+    "client/view/table.py",
     "client/worker/attempts.py",
     "client/worker/batch_schedule.py",
     "client/worker/jobs.py",

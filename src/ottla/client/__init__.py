@@ -27,6 +27,7 @@ lazy from ottla.client.serializers import Deserializer, Serializer
 lazy from ottla.client.share.consumer import ShareConsumer
 lazy from ottla.client.share.records import ShareRecord
 lazy from ottla.client.sync.metrics import ConsumerCollector
+lazy from ottla.client.view.view import TableView
 lazy from ottla.client.worker.batched import Batched
 lazy from ottla.client.worker.failures import FailedRecord, Retry, Skip
 lazy from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
@@ -68,6 +69,7 @@ __all__ = [
     "ShareConsumer",
     "ShareRecord",
     "Skip",
+    "TableView",
     "TopicInfo",
     "TopicPartition",
     "Written",

@@ -1,6 +1,6 @@
 """Errors raised by the client itself. Errors returned by brokers are in `ottla.errors`.
 
-They subclass the closest Kafka error, so `except KafkaError` catches both kinds. All can be pickled.
+Most subclass the closest Kafka error, so `except KafkaError` catches both kinds. All can be pickled.
 """
 
 from collections.abc import Mapping, Sequence
@@ -119,6 +119,10 @@ class JobNotSaved(InvalidRecordState):
 
 class NotAssigned(LookupError):
     """The operation needs a partition that is not assigned to this consumer."""
+
+
+class UnreadableRecord(ValueError):
+    """A `TableView`'s deserializer has refused a value or a key, or has returned a key that is not hashable."""
 
 
 def about_partition(partition: TopicPartition, error: KafkaError) -> KafkaError:

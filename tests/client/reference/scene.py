@@ -147,6 +147,12 @@ class Scene(AsyncExitStack):
         assert not any((await self.admin.alter_configs({resource: {"share.auto.offset.reset": "earliest"}})).values())
         return await self._open("ShareConsumer", group=group)
 
+    async def view(self, topic, **options):
+        """Return an open `TableView` itself, since its reads never wait."""
+        if self.is_blocking:
+            return self.enter_context(await asyncio.to_thread(sync.TableView, self.address, topic, **options))
+        return await self.enter_async_context(client.TableView(self.address, topic, **options))
+
     async def _open(self, kind, **options):
         if self.is_blocking:
             driver = BlockingDriver(

@@ -1,6 +1,7 @@
 """Input for type checkers, which never runs. Exactly the lines that end in `# wrong` have an error."""
 
 import json
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Annotated, Any, Literal, assert_type
 
@@ -18,6 +19,7 @@ from ottla.client import (
     Producer,
     ShareConsumer,
     ShareRecord,
+    TableView,
     sync,
 )
 from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer, Schema, SchemaType
@@ -247,6 +249,23 @@ async def use_queue(queue: ShareConsumer[bytes, Order], blocking: sync.ShareCons
     await queue.process(Batched(store))
     await queue.process(lambda job: assert_type(job.value, Order))
     blocking.process(lambda job: job.value.quantiy)  # wrong
+
+
+async def use_views(registry: RegistryClient) -> None:
+    orders = RegistryDeserializer(registry, into=Order)
+    async with TableView("", "orders", key_deserializer=bytes.decode, value_deserializer=orders) as view:
+        assert_type(view, TableView[str, Order])
+        assert_type(view.get("a"), Order | None)
+        assert_type(list(view.items()), list[tuple[str, Order]])
+        print(view["a"].quantiy)  # wrong
+        print(view[1])  # wrong
+        view["a"] = Order(quantity=1)  # wrong
+    with sync.TableView("", "orders", key_deserializer=int, value_deserializer=Order.model_validate_json) as blocking:
+        assert_type(blocking, sync.TableView[int, Order])
+        as_mapping: Mapping[int, BaseModel] = blocking
+        print(as_mapping, blocking["a"])  # wrong
+        blocking.refresh()
+    print(sync.TableView("", "orders", value_deserializer=json.loads)[b"a"]["anything"])
 
 
 async def name_members(admin: Admin, blocking: sync.Admin, registry: RegistryClient) -> None:

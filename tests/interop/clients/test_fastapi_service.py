@@ -1,11 +1,13 @@
-"""The manual's FastAPI service, under uvicorn."""
+"""The manual's FastAPI services, under uvicorn."""
 
+import runpy
 import signal
 import subprocess
 import sys
 from contextlib import suppress
 
 import httpx
+from fastapi.testclient import TestClient
 from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.client import TopicPartition
@@ -15,6 +17,7 @@ from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
 
 TEST = "tests/interop/clients/test_fastapi_service.py::test_the_manuals_service_survives_outages_and_stops_cleanly"
+VIEW_TEST = "tests/interop/clients/test_fastapi_service.py::test_the_manuals_view_serves_the_latest_depots"
 
 
 def test_the_manuals_service_survives_outages_and_stops_cleanly(ottla_broker, tmp_path):
@@ -65,3 +68,13 @@ def test_the_manuals_service_survives_outages_and_stops_cleanly(ottla_broker, tm
     with Admin(ottla_broker.address) as admin:
         assert admin.groups.committed("billing")[TopicPartition("orders", 0)].offset == 3
         assert not admin.groups.describe(["billing"])["billing"].members
+
+
+def test_the_manuals_view_serves_the_latest_depots(ottla_broker, tmp_path):
+    (block,) = left_to(ROOT / "docs/client/table-view.md", VIEW_TEST)
+    (tmp_path / "depots.py").write_text(block.text.replace(SHOWN_ADDRESS, ottla_broker.address))
+    ottla_broker.produce("depots", '{"city": "Bonn"}', key="D01")
+    with TestClient(runpy.run_path(tmp_path / "depots.py")["app"]) as web:
+        assert web.get("/depots/D01").json() == "Bonn"
+        ottla_broker.produce("depots", None, key="D01")
+        wait_until(lambda: web.get("/depots/D01").status_code == httpx.codes.NOT_FOUND)

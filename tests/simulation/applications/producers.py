@@ -14,6 +14,7 @@ from ottla.errors import (
 )
 from ottla.model import NO_OFFSET
 from tests.simulation.applications.process import Application, Bug
+from tests.simulation.applications.stage import VIEW_KEY
 from tests.simulation.model import Transaction, require
 
 FATAL_ERRORS = (ProducerFenced, InvalidProducerEpoch, InvalidProducerIdMapping, CommitOutcomeUnknown)
@@ -71,6 +72,9 @@ class Writer(Application):
             key = self.random.choice((b"a", b"a", b"b", b"c", None)) if self.stage.has_keys else None
             event_ms = self._event_time_ms()
             write = partition.new_write(event_ms or self.loop.wall_ms(), key, self, transaction)
+            if self.stage.has_views:
+                write.key = b"%b-%d-%d" % (VIEW_KEY, partition.index, self.random.randrange(4))
+                write.is_tombstone = self.world.chance(0.25)
             sent.append((partition, write, await send(producer, partition, write, event_ms)))
             self.unconfirmed.append(write)
         return sent
@@ -201,7 +205,10 @@ def new_producer(application, **settings):
 
 async def send(producer, partition, write, timestamp_ms=None):
     topic, value = partition.topic.name, b"%d" % write.serial
-    return await producer.enqueue(topic, value, key=write.key, partition=partition.index, timestamp_ms=timestamp_ms)
+    options = {"key": write.key, "partition": partition.index, "timestamp_ms": timestamp_ms}
+    if write.is_tombstone:
+        return await producer.enqueue(topic, None, headers={"serial": value}, **options)
+    return await producer.enqueue(topic, value, **options)
 
 
 def confirm(writes):

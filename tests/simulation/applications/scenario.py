@@ -18,6 +18,7 @@ from tests.simulation.applications.replays import Archive, Rejecter, Replayer, T
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.stages import MAX_MESSAGE_BYTES, OUTPUT, Line, Transformer
 from tests.simulation.applications.topics import Operator
+from tests.simulation.applications.views import Viewer, check_views
 from tests.simulation.applications.webhooks import MAX_LOCKS, Caller, Deployments, Webhooks
 from tests.simulation.applications.workers import Queue, Worker
 from tests.simulation.faults import Faults
@@ -45,6 +46,11 @@ class Scenario:
             self.kind = "webhooks"
             world.settings[DELIVERY_LIMIT] = self.random.choice((2, 5, 5, 7))
             world.settings["group.share.partition.max.record.locks"] = MAX_LOCKS
+        if self.kind in ("group", "loner") and self._has_variant("TableView", 0.2):
+            self.kind = "view"
+            # The waiting fetches of several views fill so small a budget. The broker then ends each at once, for ever.
+            world.settings.pop("ottla.queued.max.response.bytes", None)
+        self.stage.has_views = self.kind == "view"
         self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
         if self.kind == "pipeline" and self._has_variant("line", 0.75):
             self.kind = "line"
@@ -121,6 +127,8 @@ class Scenario:
             self.groups.append(Group(stage, kind, [STEADY]))
             create, count = partial(Loner, self.groups[-1]), 1
             self._choose_versions(self.groups[-1])
+        elif kind == "view":
+            create = partial(Viewer, random.choice((STEADY, STEADY, LATE, FICKLE, FICKLE)))
         elif kind == "line":
             for name in (OUTPUT, DEAD):
                 await self._create_unmodelled(name, settings={"max.message.bytes": MAX_MESSAGE_BYTES})
@@ -237,6 +245,9 @@ class Scenario:
         await world.eventually(self._check_writers, world.loop.now)
         await asyncio.gather(*(service.stop() for service in self.writers))
         await self._catch_up(self.readers)
+        if self.kind == "view":
+            await world.eventually(operator.check_transactions_ended)
+            await world.eventually(check_views, operator, self.readers)
         if self.archive:
             await world.eventually(operator.check_transactions_ended)
             await world.eventually(self.archive.check_replayed, world.loop.now)

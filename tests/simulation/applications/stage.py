@@ -13,6 +13,8 @@ from tests.simulation.model import Violation
 
 STEADY, LATE, FICKLE = "steady", "late", "fickle"
 """A topic that always exists, one that appears, and one that is deleted and created again."""
+VIEW_KEY = b"view"
+"""The prefix of the keys that the model checks in a view. Each belongs to one partition."""
 SESSION_SECONDS = 8
 MAX_POLL_SECONDS = 30
 LOCK_SECONDS = 15
@@ -39,6 +41,8 @@ class Stage:
         """Whether applications stall, fail and exit."""
         self.has_keys = False
         """Whether writers give most records one of a few keys."""
+        self.has_views = False
+        """Whether writers use keys with the prefix `VIEW_KEY`, and delete some of them."""
         self.has_batches = False
         """Whether most workers have a `Batched` handler, and writers send enough to fill it."""
         self.has_signals = False
@@ -105,6 +109,7 @@ class Stage:
             stack.enter_context(patch("ottla.client.group.lease._now", loop.time))
             stack.enter_context(patch("ottla.client.consumer.poller.YIELD_SECONDS", math.inf))  # it uses real time
             stack.enter_context(patch("ottla.client.consumer.backlog.CHECK_MS", 2000))  # idle checks cost CPU time
+            stack.enter_context(patch("ottla.client.view.follower.CHECK_SECONDS", 1))
             stack.enter_context(patch.object(loop, "create_connection", self.network.create_connection))
             stack.enter_context(patch("ottla.client.network.dialer.ip_addresses_of", self.network.ip_addresses_of))
             stack.enter_context(patch.object(logging.getLogger("ottla.client"), "handlers", [_ClientLog()]))

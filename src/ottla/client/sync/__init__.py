@@ -1,4 +1,4 @@
-"""Blocking versions of the producer, consumer and admin client.
+"""Blocking versions of the producer, consumer, table view and admin client.
 
     with Producer("localhost:9092") as producer:
         producer.send("orders", "value")
@@ -22,6 +22,7 @@ from ottla.client.sync.producer import BlockingDelivery, Producer
 from ottla.client.sync.share import ShareConsumer
 lazy from ottla.client.sync.admin import Admin
 lazy from ottla.client.sync.registry import RegistryClient
+lazy from ottla.client.sync.view import TableView
 
 __all__ = [
     "Admin",
@@ -32,6 +33,7 @@ __all__ = [
     "Producer",
     "RegistryClient",
     "ShareConsumer",
+    "TableView",
     "shared_loop",
 ]
 

@@ -1,0 +1,1 @@
+"""`TableView`: `view.py` has its interface, `follower.py` keeps it up to date, and `table.py` holds its values."""
