@@ -1,6 +1,7 @@
 """The embedded broker's life cycle and helpers."""
 
 import asyncio
+import json
 import os
 import socket
 import tempfile
@@ -13,10 +14,42 @@ from pathlib import Path
 import pytest
 
 from ottla.client import Consumer, Producer, sync
+from ottla.client.registry import InvalidValue, RegistryClient, RegistryDeserializer, RegistrySerializer, Schema
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError
 from ottla.system.system import CAN_SHARE_BOUND_PORTS
 from ottla.testing import EmbeddedBroker, ManualClock, WaitTimeout, broker_in_thread, running_broker
+
+
+def test_records_are_serialized_and_deserialized_but_none_is_not(ottla_broker):
+    stored = ottla_broker.produce("t", {"a": 1}, key=7, key_serializer=str, value_serializer=json.dumps)
+    assert (stored.key, stored.value) == (b"7", b'{"a": 1}')
+    ottla_broker.produce("t", None, key_serializer=str, value_serializer=json.dumps)
+    functions = {"key_deserializer": int, "value_deserializer": json.loads}
+    records = ottla_broker.records("t", **functions)
+    assert [(record.key, record.value) for record in records] == [(7, {"a": 1}), (None, None)]
+    assert ottla_broker.wait_for_records("t", 2, **functions) == records
+    bad = ottla_broker.produce("t", "not JSON")
+    with pytest.raises(json.JSONDecodeError, match="offset 2 of t-0") as caught:
+        ottla_broker.wait_for_records("t", **functions)
+    assert caught.value.consumer_record == bad
+
+
+def test_the_registrys_serializers_also_work_in_an_asyncio_test(ottla_broker):
+    async def main():
+        async with RegistryClient(ottla_broker.registry_url) as registry:
+            await registry.subjects()
+            serializer, deserializer = RegistrySerializer(registry, Schema('"int"')), RegistryDeserializer(registry)
+            with pytest.raises(InvalidValue):
+                ottla_broker.produce("t", "text", value_serializer=serializer)
+            ottla_broker.produce("t", 2, key=1, key_serializer=serializer, value_serializer=serializer)
+            assert sorted(await registry.subjects()) == ["t-key", "t-value"]
+            (record,) = await ottla_broker.wait_for_records_async(
+                "t", key_deserializer=deserializer, value_deserializer=deserializer
+            )
+            assert (record.key, record.value) == (1, 2)
+
+    asyncio.run(main())
 
 
 def test_records_round_trip(ottla_broker):

@@ -31,6 +31,7 @@ from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.process.parent import ProcessEnded, RemoteBroker
 from ottla.testing.process.surroundings import Surroundings
 from ottla.testing.received import ReceivedRequest
+from ottla.testing.serializing import GivenDeserializer, GivenSerializer, deserialize, serialize
 from ottla.testing.snapshot import Snapshot
 from ottla.testing.suite import Participant
 from ottla.testing.waiting import NoPositions, Wait
@@ -318,12 +319,14 @@ class EmbeddedBroker:
     def produce(
         self,
         topic: str,
-        value: Annotated[bytes | str | None, to_bytes],
+        value: Any,
         *,
-        key: Annotated[bytes | str | None, to_bytes] = None,
+        key: Any = None,
         partition: int | None = None,
         headers: Annotated[HeadersLike | None, to_headers] = (),
         timestamp_ms: int | None = None,
+        key_serializer: GivenSerializer = None,
+        value_serializer: GivenSerializer = None,
     ) -> ConsumerRecord:
         """Append one record. Text is encoded as UTF-8.
 
@@ -334,23 +337,37 @@ class EmbeddedBroker:
             partition: By default the key's partition under the Java client's partitioner, or 0 without a key.
             headers: A mapping or pairs.
             timestamp_ms: The timestamp; by default `now_ms`.
+            key_serializer: A function, or a `RegistrySerializer`, as for a producer.
+            value_serializer: The same for the value.
 
         Returns:
-            The stored record, with its partition and offset.
+            The stored record, with its partition and offset. Its key and value are bytes.
 
         Raises:
-            TypeError: The value, key or a header is neither text nor bytes.
+            TypeError: A header, or a key or value without a serializer, is neither text nor bytes.
             KafkaError: The partition does not exist or rejects the record.
         """
+        key = serialize(key_serializer, topic, key, is_key=True)
+        value = serialize(value_serializer, topic, value, is_key=False)
         return self._service.produce(topic, partition, timestamp_ms, key, value, headers)
 
-    def records(self, topic: str, *, partition: int | None = None, uncommitted: bool = False) -> list[ConsumerRecord]:
+    def records(
+        self,
+        topic: str,
+        *,
+        partition: int | None = None,
+        uncommitted: bool = False,
+        key_deserializer: GivenDeserializer = None,
+        value_deserializer: GivenDeserializer = None,
+    ) -> list[ConsumerRecord]:
         """Read a topic from its beginning.
 
         Args:
             topic: The topic.
             partition: Only this partition.
             uncommitted: Include the records of open and aborted transactions.
+            key_deserializer: A function, or a `RegistryDeserializer`, as for a consumer.
+            value_deserializer: The same for values.
 
         Returns:
             The records, ordered by partition and then by offset.
@@ -358,7 +375,7 @@ class EmbeddedBroker:
         Raises:
             UnknownTopicOrPartition: The topic or partition does not exist.
         """
-        return self._service.records(topic, partition, uncommitted)
+        return deserialize(self._service.records(topic, partition, uncommitted), key_deserializer, value_deserializer)
 
     def lag(self, group: str, topic: str | None = None) -> dict[TopicPartition, int]:
         """Count the committed records after a group's committed offsets, or those a share group has not finished.
@@ -516,7 +533,14 @@ class EmbeddedBroker:
     # -- waiting --
 
     def wait_for_records(
-        self, topic: str, count: NonNegativeInt = 1, *, partition: int | None = None, timeout: Seconds = TIMEOUT_SECONDS
+        self,
+        topic: str,
+        count: NonNegativeInt = 1,
+        *,
+        partition: int | None = None,
+        timeout: Seconds = TIMEOUT_SECONDS,
+        key_deserializer: GivenDeserializer = None,
+        value_deserializer: GivenDeserializer = None,
     ) -> list[ConsumerRecord]:
         """Wait until a topic has at least `count` committed records.
 
@@ -525,6 +549,8 @@ class EmbeddedBroker:
             count: The minimum number of records.
             partition: Only this partition.
             timeout: The limit in seconds of real time.
+            key_deserializer: As for `records`.
+            value_deserializer: The same for values.
 
         Returns:
             All its records, as from `records`, so that unexpected duplicates show.
@@ -533,10 +559,18 @@ class EmbeddedBroker:
             WaitTimeout: The time ran out.
         """
         __tracebackhide__ = True
-        return self._records_wait(topic, count, partition, timeout).block()
+        records = self._records_wait(topic, count, partition, timeout).block()
+        return deserialize(records, key_deserializer, value_deserializer)
 
     async def wait_for_records_async(
-        self, topic: str, count: NonNegativeInt = 1, *, partition: int | None = None, timeout: Seconds = TIMEOUT_SECONDS
+        self,
+        topic: str,
+        count: NonNegativeInt = 1,
+        *,
+        partition: int | None = None,
+        timeout: Seconds = TIMEOUT_SECONDS,
+        key_deserializer: GivenDeserializer = None,
+        value_deserializer: GivenDeserializer = None,
     ) -> list[ConsumerRecord]:
         """As `wait_for_records`, but lets the test's other tasks run.
 
@@ -545,6 +579,8 @@ class EmbeddedBroker:
             count: The minimum number of records.
             partition: Only this partition.
             timeout: The limit in seconds of real time.
+            key_deserializer: As for `records`.
+            value_deserializer: The same for values.
 
         Returns:
             All its records, as from `records`, so that unexpected duplicates show.
@@ -553,7 +589,8 @@ class EmbeddedBroker:
             WaitTimeout: The time ran out.
         """
         __tracebackhide__ = True
-        return await self._records_wait(topic, count, partition, timeout).suspend(self._process)
+        records = await self._records_wait(topic, count, partition, timeout).suspend(self._process)
+        return deserialize(records, key_deserializer, value_deserializer)
 
     def wait_for_stable_group(
         self, group: str, members: NonNegativeInt | None = None, *, timeout: Seconds = TIMEOUT_SECONDS
