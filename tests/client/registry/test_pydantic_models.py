@@ -5,6 +5,7 @@ import codecs
 import dataclasses
 import json
 import math
+import pickle
 import subprocess
 import sys
 from datetime import UTC, datetime
@@ -457,13 +458,39 @@ def test_a_model_must_read_bytes_as_it_writes_them(registry):
     assert read(registry, Decoded, encoding(registry, Decoded)(Decoded(data=b"\xff"))).data == b"\xff"
 
 
+def test_a_dict_has_a_model_or_a_schema_for_each_topic_and_for_no_other(ottla_broker):
+    registry = RegistryClient(ottla_broker.registry_url)
+    line = Line(SKU="tea")
+    serializer = RegistrySerializer(registry, {"orders": Order, "lines": Line, "counts": Schema('"int"')})
+    with sync.Producer(ottla_broker.address, value_serializer=pickle.loads(pickle.dumps(serializer))) as producer:
+        with pytest.raises(ValueError, match="no schema for the topic 'order', only for 'orders', 'lines', 'counts'"):
+            producer.send("order", ORDER)
+        with pytest.raises(InvalidValue):
+            producer.send("orders", line)
+        for topic, value in (("orders", ORDER), ("lines", line), ("counts", 7)):
+            producer.send(topic, value)
+    for topic, model, value in (("orders", Order, ORDER), ("lines", Line, line), ("counts", None, 7)):
+        (record,) = ottla_broker.records(topic, value_deserializer=RegistryDeserializer(registry, into=model))
+        assert record.value == value
+    assert sorted(asyncio.run(registry.subjects())) == ["counts-value", "lines-value", "orders-value"]
+
+
 def test_wrong_arguments_are_named(monkeypatch):
     registry = RegistryClient("http://localhost:8081")
-    for wrong in (dict, ORDER):
-        with pytest.raises(TypeError, match="schema has type"):
-            RegistrySerializer(registry, wrong)
-        with pytest.raises(TypeError, match="into has type"):
+    point = dataclasses.make_dataclass("Point", ["x"])
+    advice = ": the class Point is not a Pydantic model; .* pydantic.BaseModel"
+    for wrong, problem in ((ORDER, " has type Order"), (point, advice), (Order | point, advice)):
+        for schema in (wrong, {"t": wrong}):
+            with pytest.raises(TypeError, match=f"schema{problem}"):
+                RegistrySerializer(registry, schema)
+        with pytest.raises(TypeError, match=f"into{problem}"):
             RegistryDeserializer(registry, into=wrong)
+    with pytest.raises(TypeError, match="If the dict is itself a schema"):
+        RegistrySerializer(registry, {"type": "record", "name": "Order", "fields": []})
+    with pytest.raises(ValueError, match="empty dict"):
+        RegistrySerializer(registry, {})
+    with pytest.raises(ValueError, match="one subject"):
+        RegistrySerializer(registry, {"a": Order, "b": Line}, subject="s")
     with pytest.raises(ValueError, match="cannot be combined with `into`"):
         RegistryDeserializer(registry, into=Order, as_json=True)
     monkeypatch.setattr(analysis, "VERSION", "2.13.5")

@@ -251,6 +251,11 @@ async def use_queue(queue: ShareConsumer[bytes, Order], blocking: sync.ShareCons
     blocking.process(lambda job: job.value.quantiy)  # wrong
 
 
+def use_a_schema_for_each_topic(registry: RegistryClient) -> None:
+    serializer = RegistrySerializer(registry, {"orders": Order, "counts": Schema('"int"')})
+    sync.Producer("", value_serializer=serializer).send("counts", 7)
+
+
 async def use_views(registry: RegistryClient) -> None:
     orders = RegistryDeserializer(registry, into=Order)
     async with TableView("", "orders", key_deserializer=bytes.decode, value_deserializer=orders) as view:

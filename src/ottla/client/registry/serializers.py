@@ -20,13 +20,20 @@ from typing import (
     overload,
 )
 
-from ottla.client.arguments.validation import checked_arguments, hot_path, wrong_type
+from ottla.client.arguments.validation import checked_arguments, hot_path
 from ottla.client.registry.cache import Cache
-from ottla.client.registry.client import RegistryClient, context_of, context_prefix, load_schema, load_shape
+from ottla.client.registry.client import (
+    RegistryClient,
+    context_of,
+    context_prefix,
+    load_schema,
+    load_shape,
+    unless_missing,
+)
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
 from ottla.client.registry.errors import SUBJECT_NOT_FOUND, RegistryError
 from ottla.client.registry.model import Schema
-from ottla.client.registry.pydantic_models.model_types import ModelType, models_of
+from ottla.client.registry.pydantic_models.model_types import ModelType, models_of, not_a_model
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.threads import in_thread
 from ottla.client.runtime.type_variables import ReadT
@@ -103,6 +110,28 @@ class _EncodingByModel(Encoding):
         return self.encodings[member.model](instance)
 
 
+class Declaration(NamedTuple):
+    """A serializer's `schema` argument. A Pydantic model has a `writer`, and a generated Protobuf class a `message`."""
+
+    schema: Schema | type | None
+    writer: _LazyWriter | None = None
+    message: str | None = None
+
+
+def declaration_of(name: str, given: Any) -> Declaration:
+    """Interpret a schema or a model. Raises `TypeError` for anything else, with `name` in its message."""
+    if given is None or isinstance(given, Schema):
+        return Declaration(given)
+    if models_of(given):
+        require_extra(("jsonschema_rs",))
+        writer = ModelWriter(given)
+        return Declaration(writer.schemas[0], writer)
+    message = getattr(getattr(given, "DESCRIPTOR", None), "full_name", None)
+    if message is None or not isinstance(given, type):
+        raise not_a_model(name, given, "a Schema, a Pydantic model or a generated Protobuf class")
+    return Declaration(given, message=f".{message}")
+
+
 @checked_arguments
 class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
     """A producer's `key_serializer` or `value_serializer`. It needs the registry only for a topic's first record.
@@ -126,7 +155,8 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
         registry: The registry's client, in either form.
         schema: The schema to write. A Pydantic model, or a union of models, stands for a closed JSON Schema, to which
             later versions can add optional fields. The imports of a generated Protobuf class become subjects named by
-            their files. None uses a version that the subject already has.
+            their files. None uses a version that the subject already has. A dict, such as `{"scans": Scan}`, has one of
+            these for each topic, and `send` then raises `ValueError` for any other topic.
         subject: The subject. By default `strategy` names it.
         strategy: "topic", "record" or "topic_record". The last two need `schema`, for the record's name. They give each
             model of a union its own subject.
@@ -138,14 +168,14 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
         from_json: Values are as `json.loads` returns them, with text for dates, decimals and bytes.
 
     Raises:
-        ValueError: The strategy needs a schema.
+        ValueError: The strategy needs a schema, or several topics would share one `subject`.
     """
 
     @overload
     def __init__(
         self,
         registry: RegistryClient | BlockingRegistryClient,
-        schema: Schema | type[ModelT] | type[_Message] | None = None,
+        schema: Schema | type[ModelT] | type[_Message] | Mapping[str, object] | None = None,
         *,
         subject: str | None = None,
         strategy: SubjectStrategyLike = SubjectStrategy.TOPIC,
@@ -172,7 +202,7 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
     def __init__(
         self,
         registry: RegistryClient | BlockingRegistryClient,
-        schema: Schema | type[ModelT] | type[_Message] | ModelType[ModelT] | None = None,
+        schema: Schema | type[ModelT] | type[_Message] | Mapping[str, Any] | ModelType[ModelT] | None = None,
         *,
         subject: str | None = None,
         strategy: SubjectStrategyLike = SubjectStrategy.TOPIC,
@@ -187,30 +217,33 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
             raise ValueError(f"strategy={strategy.value!r} needs a schema, and cannot be combined with a subject")
         if isinstance(version, str) and version != "latest":
             raise ValueError(f"version is {version!r}; expected an integer or 'latest'")
-        models = models_of(schema)
-        self._writer = _model_writer(schema) if models else None
+        part = partial(
+            RegistrySerializer,
+            registry,
+            subject=subject,
+            strategy=strategy,
+            auto_register=auto_register,
+            version=version,
+            normalize=normalize,
+            message=message,
+            from_json=from_json,
+        )
+        self._by_topic: dict[str, RegistrySerializer] = {}
+        if isinstance(schema, Mapping):
+            _check_topics(schema, subject)
+            self._by_topic = {topic: part(each) for topic, each in schema.items()}
+            schema = None
         self._by_model: dict[type, RegistrySerializer] = {}
-        if len(models) > 1 and strategy is not SubjectStrategy.TOPIC:
-            options: dict[str, Any] = {"auto_register": auto_register, "version": version, "normalize": normalize}
-            self._by_model = {
-                model: RegistrySerializer(registry, model, strategy=strategy, message=message, **options)
-                for model in models
-            }
-        if self._writer is not None:
-            schema = self._writer.schemas[0]
-        elif schema is not None and not isinstance(schema, Schema):
-            name = getattr(getattr(schema, "DESCRIPTOR", None), "full_name", None)
-            if name is None or not isinstance(schema, type):
-                raise wrong_type("schema", schema, "a Schema, a Pydantic model or a generated Protobuf class")
-            message = f".{name}"
+        if len(models := models_of(schema)) > 1 and strategy is not SubjectStrategy.TOPIC:
+            self._by_model = {model: part(model) for model in models}
+        self._schema, self._writer, own_message = declaration_of("schema", schema)
         self._registry = _asyncio_form(registry)
-        self._schema = cast("Schema | type | None", schema)
         self._subject = subject
         self._strategy = strategy
         self._auto_register = auto_register
         self._version = version
         self._normalize = normalize
-        self._message = message
+        self._message = own_message or message
         self._from_json = from_json
         self._encodings: Cache[tuple[str, int], Encoding] = Cache(self._registry.settings.cache_capacity)
         """By subject and number of resets."""
@@ -229,7 +262,13 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
         Raises:
             RegistryError: The registry is unreachable, refuses the schema or does not have it.
             InvalidSchema: The schema is malformed, or has no name for the strategy.
+            ValueError: The serializer has a schema for each topic, but none for this one.
         """
+        if self._by_topic:
+            if topic not in self._by_topic:
+                known = ", ".join(map(repr, self._by_topic))
+                raise ValueError(f"the serializer has no schema for the topic {topic!r}, only for {known}")
+            return await self._by_topic[topic].prepare(topic, is_key=is_key)
         if self._writer is not None and self._by_model:
             encodings = {model: await each.prepare(topic, is_key=is_key) for model, each in self._by_model.items()}
             first = next(iter(encodings.values()))
@@ -269,11 +308,26 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
             schema, schema_id = found.schema, found.id
         else:
             if isinstance(schema, type):
-                schema = await self._with_imports(await in_thread(_source_of, schema), context_of(subject), {})
+                schema = await self._planned_schema(subject)
             schema, schema_id = await self._accepted_spelling(subject, schema)
             if self._normalize:  # the stored form may order Protobuf's messages differently
                 schema = await registry.schema(schema_id, subject=subject)
         return Encoding(subject, schema_id, schema, await self._encoder(subject, schema))
+
+    async def _planned_schema(self, subject: str) -> Schema:
+        """Return the schema that `prepare` would register. With `auto_register`, this adds Protobuf's imports."""
+        registry, schema = self._registry, self._schema
+        assert schema is not None
+        if isinstance(schema, type):
+            return await self._with_imports(await in_thread(_source_of, schema), context_of(subject), {})
+        if self._writer is not None and len(self._writer.schemas) > 1:
+            for spelling in self._writer.schemas:
+                if await unless_missing(registry.lookup(subject, spelling, normalize=self._normalize)):
+                    return spelling
+                verdict = await unless_missing(registry.check(subject, spelling, normalize=self._normalize))
+                if verdict is None or verdict.is_compatible:
+                    return spelling
+        return schema
 
     async def _accepted_spelling(self, subject: str, schema: Schema) -> tuple[Schema, int]:
         """Return the schema with its id. If a model's is refused, the subject may take its other spelling."""
@@ -320,14 +374,22 @@ def _asyncio_form(registry: Any) -> RegistryClient:
     return target if isinstance(target, RegistryClient) else cast("RegistryClient", registry)
 
 
-def _model_writer(model: Any) -> ModelWriter:
-    require_extra(("jsonschema_rs",))
-    return ModelWriter(model)
+def _check_topics(schemas: Mapping[str, object], subject: str | None) -> None:
+    if not schemas:
+        raise ValueError("schema is an empty dict; expected a model or a Schema for each topic")
+    if subject is not None and len(schemas) > 1:
+        raise ValueError("a schema for each topic cannot be combined with one subject; leave out `subject`")
+    for topic, schema in schemas.items():
+        if isinstance(schema, str | bool | list | Mapping):
+            raise TypeError(
+                f"schema[{topic!r}] has type {type(schema).__name__}; expected the topic's model or Schema. "
+                "If the dict is itself a schema, pass Schema(json.dumps(document))"
+            )
 
 
 def _model_reader(model: Any) -> ModelReader:
     if not models_of(model):
-        raise wrong_type("into", model, "a Pydantic model class or a union of such classes")
+        raise not_a_model("into", model)
     return ModelReader(model)
 
 
