@@ -27,7 +27,8 @@ from ottla.cli.common.output import (
     say,
 )
 from ottla.cli.common.safety import force_option
-from ottla.cli.common.schema_registry import read_schema, registry_client, resolve_references, using
+from ottla.cli.common.schema_registry import model_schema, read_schema, registry_client, resolve_references, using
+from ottla.cli.common.schema_source import Model, SchemaSource
 from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.diff import diff_lines, readable_text
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
@@ -39,7 +40,7 @@ from ottla.schemas.model import InvalidSchema
 
 CONCURRENT_REQUESTS: Final = 16
 _COLORS: Final = {"+": "green", "-": "red", "@": "cyan"}
-_SCHEMA_FILE: Final = click.Path(exists=True, dir_okay=False, allow_dash=True)
+_SCHEMA_FILE: Final = SchemaSource(allow_dash=True)
 
 
 def _subject(text: str) -> str:
@@ -80,12 +81,32 @@ def _run(work: Callable[[RegistryClient], Awaitable[int]], subject: str | None =
     run(connected())
 
 
+async def _schema_of(
+    registry: RegistryClient,
+    subject: str,
+    file: str | Model,
+    kind: str | None,
+    references: Sequence[str],
+    *,
+    registers: bool = False,
+    normalize: bool = False,
+) -> Schema:
+    if not isinstance(file, Model):
+        return read_schema(file, kind, await resolve_references(registry, references))
+    if kind or references:
+        raise click.UsageError(f"--type and --reference describe a file, but {file} is a model")
+    return await model_schema(registry, subject, file, registers=registers, normalize=normalize)
+
+
 @click.group()
 def schemas() -> None:
     """Manage Avro, Protobuf and JSON schemas in a schema registry.
 
     A subject holds the versions of one schema. Those of a topic's records are TOPIC-value and TOPIC-key, so a
     topic's own name in place of a subject is a likely mistake.
+
+    In place of a schema's file, you can name a Pydantic model or a generated Protobuf class as MODULE:NAME, such as
+    app.models:Order. The command imports the module, and uses the schema that RegistrySerializer would register.
     """
 
 
@@ -99,12 +120,21 @@ def schemas() -> None:
 @_normalize_option
 @_common_options
 def register(
-    subject: str, file: str, kind: str | None, references: Sequence[str], normalize: bool, as_json: bool, bootstrap: str
+    subject: str,
+    file: str | Model,
+    kind: str | None,
+    references: Sequence[str],
+    normalize: bool,
+    as_json: bool,
+    bootstrap: str,
 ) -> None:
-    """Add the schema in FILE as the next version of SUBJECT, unless the subject has it already."""
+    """Add the schema in FILE as the next version of SUBJECT, unless the subject has it already.
+
+    FILE may also be a model, as MODULE:NAME.
+    """
 
     async def work(registry: RegistryClient) -> int:
-        schema = read_schema(file, kind, await resolve_references(registry, references))
+        schema = await _schema_of(registry, subject, file, kind, references, registers=True, normalize=normalize)
         found = await unless_missing(registry.lookup(subject, schema, normalize=normalize))
         is_new = found is None
         if found is None:
@@ -263,7 +293,7 @@ def show(
 @_common_options
 def check(
     subject: str,
-    file: str,
+    file: str | Model,
     version: int | str | None,
     if_exists: bool,
     kind: str | None,
@@ -274,7 +304,8 @@ def check(
 ) -> None:
     """Test whether the schema in FILE could be registered under SUBJECT, and exit with 1 if not.
 
-    Nothing is changed. A subject that does not exist fails the check too, because its name may be misspelled.
+    FILE may also be a model, as MODULE:NAME. Nothing is changed. A subject that does not exist fails the check too,
+    because its name may be misspelled.
     """
 
     async def verdict_on(registry: RegistryClient, schema: Schema) -> Verdict:
@@ -295,7 +326,7 @@ def check(
         return await registry.check(subject, schema, version=version, normalize=normalize)
 
     async def work(registry: RegistryClient) -> int:
-        schema = read_schema(file, kind, await resolve_references(registry, references))
+        schema = await _schema_of(registry, subject, file, kind, references, normalize=normalize)
         try:
             verdict = await verdict_on(registry, schema)
         except (InvalidSchema, RegistryError) as error:
@@ -319,7 +350,9 @@ def check(
 @click.argument("subject", type=_subject)
 @click.argument("old", type=_version, required=False)
 @click.argument("new", type=_version, required=False)
-@click.option("--file", type=_SCHEMA_FILE, help="Compare OLD, by default the latest version, with this file.")
+@click.option(
+    "--file", type=_SCHEMA_FILE, help="Compare OLD, by default the latest version, with this file or MODULE:NAME."
+)
 @_file_options
 @click.option("--exit-code", is_flag=True, help="Exit with 1 if there is a difference.")
 @_common_options
@@ -327,7 +360,7 @@ def diff(
     subject: str,
     old: int | str | None,
     new: int | str | None,
-    file: str | None,
+    file: str | Model | None,
     kind: str | None,
     references: Sequence[str],
     exit_code: bool,
@@ -353,9 +386,11 @@ def diff(
             after = await registry.version(subject, new or LATEST)
             new_name, lines = f"{subject}:{after.version}", diff_lines(before.schema, after.schema)
         else:
-            used = await resolve_references(registry, references) or before.schema.references
-            pair = [await reprinted(registry, each) for each in (before.schema, read_schema(file, kind, used))]
-            new_name, lines = file, diff_lines(pair[0], pair[1])
+            given = await _schema_of(registry, subject, file, kind, references)
+            if not (references or isinstance(file, Model)):
+                given = replace(given, references=before.schema.references)
+            pair = [await reprinted(registry, each) for each in (before.schema, given)]
+            new_name, lines = str(file), diff_lines(pair[0], pair[1])
         old_name = f"{subject}:{before.version}"
         if as_json:
             print_json({"old": old_name, "new": new_name, "lines": lines})

@@ -14,6 +14,7 @@ import click
 from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import DEFAULT_BOOTSTRAP, DEFAULT_REGISTRY
 from ottla.cli.common.output import Refused, Unreachable
+from ottla.cli.common.schema_source import Model
 from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.model import Schema
@@ -22,6 +23,7 @@ from ottla.schemas.extra import MissingExtra
 from ottla.schemas.json_text import load
 from ottla.schemas.limits import MAX_SCHEMA_BYTES
 from ottla.schemas.model import InvalidSchema, InvalidValue, Reference, SchemaType
+lazy from ottla.client.registry.serializers import RegistrySerializer
 
 _SETTINGS: Final = RegistrySettings(request_timeout_ms=10_000, max_retries=1)
 """Less patient than a program's, because a user is waiting."""
@@ -90,6 +92,23 @@ async def resolve_references(registry: RegistryClient, pairs: Iterable[str]) -> 
             Reference(name, subject, (await registry.version(subject)).version if version is None else version)
         )
     return references
+
+
+async def model_schema(
+    registry: RegistryClient, subject: str, model: Model, *, registers: bool, normalize: bool = False
+) -> Schema:
+    """Return the schema that a `RegistrySerializer` with this model would register under the subject.
+
+    Each import of a Protobuf class is a subject of its own. `registers` allows this call to add those subjects.
+    """
+    serializer = RegistrySerializer(registry, model.value, auto_register=registers, normalize=normalize)
+    try:
+        return await serializer._planned_schema(subject)
+    except RegistryError as error:
+        if not error.is_not_found:
+            raise
+        problem = f"the registry lacks a file that {model} imports ({str(error).rstrip('.')})"
+        raise Refused(f"{problem}; register that file first, with its import path as the subject") from None
 
 
 def read_schema(path: str, kind: str | None = None, references: Iterable[Reference] = ()) -> Schema:

@@ -65,14 +65,24 @@ class CellReader:
     """Converts the cells of one field. What depends only on the field is decided once, here.
 
     `is_json` says that the field belongs to a JSON schema, which stores a number as it is spelled. `has_model` says
-    that the schema has a title, as one that is derived from a Pydantic model does.
+    that the schema has a title, as one that is derived from a Pydantic model does. `knows_decimals` says that the
+    user has named that model, so that a field which `shape` declares as text is not a `Decimal`.
     """
 
-    def __init__(self, shape: Shape, numbers: Numbers, *, is_json: bool = False, has_model: bool = False) -> None:
+    def __init__(
+        self,
+        shape: Shape,
+        numbers: Numbers,
+        *,
+        is_json: bool = False,
+        has_model: bool = False,
+        knows_decimals: bool = False,
+    ) -> None:
         kinds = shape.kinds
         self.shape = shape
         self._numbers = numbers
         self._is_json, self._has_model = is_json, has_model
+        self._text_may_be_decimal = is_json and not knows_decimals
         self._is_only_text = kinds in _ONLY_TEXT
         self.takes_text = Kind.TEXT in kinds or not kinds
         self.takes_null = Kind.NULL in kinds
@@ -95,7 +105,7 @@ class CellReader:
     def plain_column(self, cells: Sequence[str]) -> Sequence[Any] | None:
         """Return what `convert` makes of these cells, if that is just their text or their value as JSON."""
         if self._is_only_text and not (self.shape.branches or self.shape.format):
-            return None if self._is_json and "," in "".join(cells) else cells
+            return None if self._text_may_be_decimal and "," in "".join(cells) else cells
         if not self._plain_characters or (self._numbers == (None, ";") and any(map(_AMBIGUOUS.fullmatch, cells))):
             return None
         text = ",".join(cells)
@@ -114,7 +124,7 @@ class CellReader:
             return value
         if self.shape.format in _FORMATS:
             _check_format(value, self.shape.format)
-        return self._decimal_text(value) if self._is_json else value
+        return self._decimal_text(value) if self._text_may_be_decimal else value
 
     def has_contested_point(self, text: str) -> bool:
         """Whether a cell has a point that marks thousands for the user, in a field that also takes JSON's spelling."""

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache, lru_cache, partial
 from typing import Any, Final, cast
 
@@ -14,17 +15,20 @@ from ottla.cli.commands.schema_units import check_units
 from ottla.cli.common.local_proto import load_messages
 from ottla.cli.common.options import ProtoOptions
 from ottla.cli.common.output import Refused
-from ottla.cli.common.schema_registry import read_schema, split_version, using
+from ottla.cli.common.schema_registry import model_schema, read_schema, split_version, using
+from ottla.cli.common.schema_source import Model
 from ottla.client.registry.client import RegistryClient, load_shape, unless_missing
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
-from ottla.client.registry.serializers import Encoding, RegistrySerializer
+from ottla.client.registry.pydantic_models.model_types import models_of
+from ottla.client.registry.serializers import Encoding, RegistrySerializer, declaration_of
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.inputs.mistakes import Mistake
 from ottla.schemas.json_text import shown
 from ottla.schemas.model import ABSENT, InvalidValue, ParsedSchema, SchemaType
 from ottla.schemas.shapes import Kind, Shape, shape_of
 from ottla.schemas.wire import frame
+lazy from ottla.cli.commands.produce.model_check import read_back, with_decimals
 
 _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
 _AS_JSON: Final = Numbers(".")
@@ -38,7 +42,8 @@ class SchemaEncoder:
     """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match.
 
     `decode` inverts `encoding`. `schema` is its type and its parsed form. `rivals` are the other messages of a
-    Protobuf schema, if the user has not chosen one.
+    Protobuf schema, if the user has not chosen one. With `knows_decimals`, `shape` marks each field that a consumer
+    reads as a decimal.
     """
 
     def __init__(
@@ -51,6 +56,7 @@ class SchemaEncoder:
         rivals: Sequence[Shape] = (),
         *,
         is_key: bool = False,
+        knows_decimals: bool = False,
     ) -> None:
         self.encoding, self.schema = encoding, schema
         self.is_scalar = bool(shape.kinds) and Kind.STRUCTURE not in shape.kinds
@@ -58,6 +64,7 @@ class SchemaEncoder:
         self._decode = decode
         self._rivals = rivals
         self._is_key = is_key
+        self._knows_decimals = knows_decimals
         self._shape = shape
         self._decimal_mark = decimal_mark
         self._points: dict[str | None, PointUsage] = {}
@@ -184,7 +191,8 @@ class SchemaEncoder:
         """Return the reader for a field, or for the whole value if `name` is None."""
         shape = self._shape if name is None else self._shape.fields.get(name, _UNDECLARED)
         is_json = self.schema[0] is SchemaType.JSON and shape is not _UNDECLARED
-        return CellReader(shape, numbers, is_json=is_json, has_model=self._shape.name is not None)
+        has_model = self._shape.name is not None
+        return CellReader(shape, numbers, is_json=is_json, has_model=has_model, knows_decimals=self._knows_decimals)
 
     def _check_rivals(self, names: Iterable[str]) -> None:
         """Doubt the choice of the first message, if the first record would fit another one."""
@@ -251,9 +259,15 @@ async def _load_encoder(
     registers: bool,
 ) -> SchemaEncoder:
     subject, version = split_version(choice.subject or f"{topic}-{'key' if is_key else 'value'}")
-    schema = None if choice.file is None else read_schema(choice.file, choice.kind)
-    if schema is not None and version is not None:
-        raise Refused(f"{choice.subject} names a version, so it cannot be used with a schema file")
+    source = choice.file
+    if source is not None and version is not None:
+        raise Refused(f"{choice.subject} names a version, so it cannot be used with a schema file or a model")
+    schema: Schema | None
+    if isinstance(source, Model):
+        schema = await model_schema(registry, subject, source, registers=registers)
+        choice = choice._replace(message=declaration_of(source.name, source.value).message or choice.message)
+    else:
+        schema = None if source is None else read_schema(source, choice.kind)
     if schema is not None:
         await check_units(registry, subject, schema)
     serializer = RegistrySerializer(
@@ -278,7 +292,14 @@ async def _load_encoder(
     rivals = [await load_shape(registry, encoding.schema, subject, f".{name}") for name in others]
     shape = await load_shape(registry, encoding.schema, subject, choice.message)
     decode = partial(_decode, encoding.schema_id, parsed)
-    return SchemaEncoder(encoding, decode, (encoding.schema.type, parsed), shape, decimal_mark, rivals, is_key=is_key)
+    knows_decimals = False
+    if isinstance(source, Model) and models_of(source.value):
+        encoding = replace(encoding, encode=read_back(source, getattr(parsed, "record_name", None), encoding.encode))
+        shape, knows_decimals = with_decimals(source, shape), True
+    typed = encoding.schema.type, parsed
+    return SchemaEncoder(
+        encoding, decode, typed, shape, decimal_mark, rivals, is_key=is_key, knows_decimals=knows_decimals
+    )
 
 
 async def _unregistered_encoding(

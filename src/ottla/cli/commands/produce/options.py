@@ -8,13 +8,14 @@ import click
 
 from ottla.cli.commands.produce.csv_parser import CsvOptions
 from ottla.cli.common.options import ProtoOptions, proto_options, registry_option, schema_type_option, with_options
+from ottla.cli.common.schema_source import Model, SchemaSource
 lazy from ottla.cli.common.client_config import is_given
 
 
 class SchemaChoice(NamedTuple):
-    """The schema for keys or values: a file to register, or a version that the subject has."""
+    """The schema for keys or values: a file or a model to register, or a version that the subject has."""
 
-    file: str | None
+    file: str | Model | None
     subject: str | None
     kind: str | None
     message: str | None = None
@@ -78,12 +79,12 @@ def schema_options[F: Callable[..., Any]](command: F) -> F:
     def invoke(
         *,
         encode: bool,
-        schema: str | None,
+        schema: str | Model | None,
         subject: str | None,
         proto: ProtoOptions | None,
         message: str | None,
         encode_key: bool,
-        key_schema: str | None,
+        key_schema: str | Model | None,
         key_subject: str | None,
         kind: str | None,
         decimal_mark: str | None,
@@ -95,17 +96,21 @@ def schema_options[F: Callable[..., Any]](command: F) -> F:
         encode = encode or bool(schema or subject or message) or (not (key or proto) and is_given("registry"))
         if proto and ((key and proto.key_message) or (encode and (proto.message or not proto.key_message))):
             raise click.UsageError("--proto and a schema in the registry cannot both encode the values, or the keys")
-        if kind and not (schema or key_schema):
-            raise click.UsageError("--type requires --schema or --key-schema")
+        if kind and not (isinstance(schema, str) or isinstance(key_schema, str)):
+            raise click.UsageError("--type requires --schema or --key-schema with a file")
         if decimal_mark and not (encode or key or proto):
             raise click.UsageError("--decimal-mark requires a schema; without one, cells stay text")
         value = SchemaChoice(schema, subject, kind, message) if encode else None
         return command(schemas=SchemaOptions(key, value, decimal_mark, proto), **arguments)
 
-    file = click.Path(exists=True, dir_okay=False)
+    file = SchemaSource()
     options = (
         click.option("-e", "--encode", is_flag=True, help="Encode values with the latest schema of TOPIC-value."),
-        click.option("--schema", type=file, help="Encode values with this schema, and register it if it is new."),
+        click.option(
+            "--schema",
+            type=file,
+            help="Encode values with this schema or model (MODULE:NAME), and register it if it is new.",
+        ),
         click.option("--subject", metavar="NAME[:VERSION]", help="Encode values with this subject's schema."),
         click.option("--encode-key", is_flag=True, help="Encode keys with the latest schema of TOPIC-key."),
         click.option("--key-schema", type=file, help="Like --schema, for keys."),

@@ -11,6 +11,7 @@ from ottla.cli.commands.produce.json_input import WriterSchema
 from ottla.cli.commands.produce.options import SchemaChoice, SchemaOptions
 from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_registry import split_version, using
+from ottla.cli.common.schema_source import Model
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import RegistryClient, context_of, context_prefix, unless_missing
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
@@ -58,6 +59,8 @@ class Replayer:
         schema_id, schema, parsed = await self._targets.load((name, writer), partial(self._find, name, writer))
         message = (choice and choice.message) or writer.message
         with only_warning([IMPLAUSIBLE]):  # a stored time beyond the calendar is printed as a number
+            if choice is not None and isinstance(choice.file, Model):  # the model also reads the record back
+                return self._prepared[name](load_value(text)), None
             payload = parsed.encode(load_value(text), from_json=True, message=message)
         if isinstance(schema_id, int):
             return frame(schema_id, payload), None

@@ -1,0 +1,53 @@
+"""What `ottla produce` knows from a Pydantic model, beyond the model's schema.
+
+The schema declares a `Decimal` as any string, and has none of the validators. So input can match the schema although
+the model refuses it, and would then stop every consumer. That is why each record is read back before it is sent.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+from decimal import Decimal
+from types import NoneType
+from typing import Any
+
+from ottla.cli.common.output import Refused
+from ottla.cli.common.schema_source import Model
+from ottla.client.registry.pydantic_models.model_types import classes_of, models_of
+from ottla.client.registry.pydantic_models.reader import ModelReader
+from ottla.client.runtime.foreign_errors import format_error
+from ottla.schemas.model import InvalidValue
+from ottla.schemas.shapes import Kind, Shape
+
+
+def read_back(model: Model, title: str | None, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    """Return a function like `encode` that raises `InvalidValue` for a payload which the model cannot read."""
+    try:
+        reader = ModelReader(model.value)
+    except (ValueError, ImportError) as error:
+        advice = "to use only its schema, run `ottla schemas register`, and produce with --encode"
+        raise Refused(f"{model} cannot read records: {error}; {advice}") from None
+
+    def checked(value: Any) -> bytes:
+        payload = encode(value)
+        try:
+            reader.from_json(title, payload)
+        except InvalidValue:
+            raise
+        except Exception as error:  # Pydantic passes on most exceptions of a validator
+            raise InvalidValue(f"{model} cannot read it: {format_error(error)}") from None
+        return payload
+
+    return checked
+
+
+def with_decimals(model: Model, shape: Shape) -> Shape:
+    """Mark the model's `Decimal` fields in its schema's shape, so that their cells are read as numbers."""
+    classes: dict[str, set[type]] = {}
+    for member in models_of(model.value):
+        for name, field in member.model_fields.items():
+            classes.setdefault(field.serialization_alias or name, set()).update(classes_of(field.annotation))
+    fields = dict(shape.fields)
+    for name, field in shape.fields.items():
+        if classes.get(name, set()) - {NoneType} == {Decimal} and field.kinds & ~Kind.NULL == Kind.TEXT:
+            fields[name] = replace(field, kinds=field.kinds & Kind.NULL | Kind.DECIMAL)
+    return replace(shape, fields=fields)
