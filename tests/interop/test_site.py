@@ -1,5 +1,6 @@
 """The manual's site, built by its real generator and visited in Chromium. `make site` installs the generator."""
 
+import json
 import re
 import subprocess
 import threading
@@ -83,21 +84,80 @@ def test_a_link_to_a_folder_leads_to_its_source_files(page):
     expect(page.locator("article pre")).to_have_text((ROOT / "examples/fastapi_shop/worker.py").read_text())
 
 
-def test_the_search_finds_guides_for_everyday_words_and_the_reference_for_names(page):
-    first_results = {
+def results_of(page, query):
+    page.get_by_role("searchbox").fill(query)
+    return page.get_by_role("dialog").get_by_role("link")
+
+
+def check_first_results(page, locations):
+    page.goto("")
+    page.get_by_role("button", name="Search").click()
+    for query, location in locations.items():
+        expect(results_of(page, query).first).to_have_attribute("href", re.compile(f"/html/{location}"))
+
+
+def test_the_search_finds_guides_for_everyday_words(page):
+    locations = {
         "transactions": "client/transactions/",
         "backup": "operations/backup/",
         "keep messages forever": "data/topics/",  # no page has all of these words
         "How do I rewind my groups?": "data/topics/",
-        "retention.ms": "reference/settings/.*#retentionms",
-        "GroupSettings": "reference/python/ottla.client/.*#groupsettings",
+        "get sentry working": "client/monitoring/",  # other headings have both verbs
+        "it sent no heartbeat within its session timeout": "troubleshooting/",
     }
-    page.goto("")
+    check_first_results(page, locations)
+
+
+def test_the_search_finds_the_section_that_defines_a_name(page):
+    locations = {
+        "retention.ms": "reference/settings/#retentionms",
+        "auto_offset_reset": "reference/python/ottla.client/#fetchsettings",
+        "GroupSettings": "reference/python/ottla.client/#groupsettings",
+        "linger.ms": "reference/python/ottla.client/#producersettings",
+        "--from": "reference/cli/#ottla-consume",
+    }
+    check_first_results(page, locations)
+
+
+def test_the_search_finds_the_upgrade_steps_in_the_changelog(page):
+    check_first_results(page, {"upgrade": "upgrading/"})
+
+    first_five = page.locator("#search li:nth-child(-n+5)")
+    expect(first_five.locator("a[href*='/CHANGELOG/']")).to_have_count(1)
+
+
+def test_the_search_mends_a_misspelled_or_unfinished_word_and_no_other(page):
+    check_first_results(
+        page, {"authenticat": "security/", "dock": "operations/containers/", "retenton": "data/topics/"}
+    )
+    status = page.get_by_role("dialog").get_by_role("status")
+
+    results_of(page, "gruop rebalansing in dokcer")
+    expect(status).to_have_text("Results for “group rebalancing in docker”")
+    results_of(page, "lease")  # one letter away from the more frequent "least" and "leave"
+    expect(status).to_have_text("")
+
+
+def test_the_search_keeps_its_query_on_the_next_page_and_after_going_back(page):
+    check_first_results(page, {"dead letters": "client/dead-letters/"})
+    page.keyboard.press("Enter")
+    page.wait_for_url("**/client/dead-letters/**")
+    expect(page.locator("#search input")).to_have_value("dead letters")
+    page.go_back()
     page.get_by_role("button", name="Search").click()
-    for query, location in first_results.items():
-        page.get_by_role("searchbox").fill(query)
-        first = page.get_by_role("dialog").get_by_role("link").first
-        expect(first).to_have_attribute("href", re.compile(f"/html/{location}"), timeout=60_000)
+
+    expect(page.get_by_role("dialog").get_by_role("link").first).to_have_attribute("href", re.compile("dead-letters"))
+
+
+def test_a_button_closes_the_search_on_a_phone(page):
+    page.set_viewport_size(PHONE)
+    check_first_results(page, {"transactions": "client/transactions/"})
+    page.get_by_role("dialog").get_by_role("link").last.scroll_into_view_if_needed()
+    button = page.get_by_role("dialog").get_by_role("button", name="Close")
+    expect(button).to_be_in_viewport(ratio=1)
+    button.click()
+
+    expect(page.get_by_role("dialog")).to_be_hidden()
 
 
 def test_the_search_works_by_keyboard_on_any_page_and_on_a_phone(page):
@@ -105,22 +165,13 @@ def test_the_search_works_by_keyboard_on_any_page_and_on_a_phone(page):
     page.goto("reference/python/ottla.client/")
     page.keyboard.press("/")
     page.keyboard.type("xyzzy")
-    expect(page.get_by_role("dialog").get_by_role("status")).to_have_text("Nothing was found.", timeout=60_000)
+    expect(page.get_by_role("dialog").get_by_role("status")).to_have_text("Nothing was found.")
     page.get_by_role("searchbox").fill("dead letters")
     expect(page.get_by_role("dialog").get_by_role("link").first).to_be_in_viewport(ratio=1)
     page.keyboard.press("ArrowDown")
     page.keyboard.press("Enter")
 
     expect(page).to_have_url(re.compile("/html/client/dead-letters/"))
-
-
-def test_the_search_completes_the_word_that_is_being_typed(page):
-    page.goto("")
-    page.keyboard.press("/")
-    for query, location in {"authenticat": "security/", "dock": "operations/containers/"}.items():
-        page.get_by_role("searchbox").fill(query)
-        first = page.get_by_role("dialog").get_by_role("link").first
-        expect(first).to_have_attribute("href", re.compile(f"/html/{location}"), timeout=60_000)
 
 
 def test_a_search_that_cannot_be_loaded_asks_for_a_reload(page):
@@ -138,9 +189,9 @@ def test_enter_waits_for_a_search_that_is_still_loading(page):
     def hold(route):
         release.append(route.continue_)
 
-    page.route("**/sections.json", hold)
+    page.route("**/index.json", hold)
     page.goto("")
-    with page.expect_request("**/sections.json"):
+    with page.expect_request("**/index.json"):
         page.keyboard.press("/")
     page.keyboard.type("dead letters")
     page.keyboard.press("Enter")
@@ -151,10 +202,12 @@ def test_enter_waits_for_a_search_that_is_still_loading(page):
 
 def test_the_search_shows_markup_as_text(page):
     markup = '<img src="missing.png">'
-    section = {"location": "", "page": markup, "title": markup, "links": "", "text": markup, "weight": 1}
-    page.route("**/sections.json", lambda route: route.fulfill(json=[section]))
+    built = json.loads((ROOT / "build/site/html/search/index.json").read_text(encoding="utf-8"))
+    for section in built["index"]["storedFields"].values():
+        section.update(page=markup, title=markup, preview=markup)
+    page.route("**/index.json", lambda route: route.fulfill(json=built))
     page.goto("")
     page.keyboard.press("/")
-    page.get_by_role("searchbox").fill(markup)
 
-    expect(page.get_by_role("dialog").get_by_role("link")).to_have_text(markup * 2)
+    expect(results_of(page, f"{markup} retenton").first).to_have_text(markup * 2)
+    expect(page.get_by_role("dialog").get_by_role("status")).to_contain_text(markup)

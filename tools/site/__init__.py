@@ -7,7 +7,7 @@ reads another dialect, and sees only one folder. So the pages are first copied i
 * `dialect` translates the Markdown.
 * `navigation` derives the menu from `docs/index.md`.
 
-Zensical then builds the site with the settings in `zensical.toml`, and `search` adjusts the order of search results.
+Zensical then builds the site with the settings in `zensical.toml`, and `search` builds the index of its search.
 """
 
 

@@ -33,7 +33,7 @@ def build(root: Path) -> Path:
     command = [sys.executable, "-m", "zensical", "build", "--strict", "--config-file", "zensical.yml"]
     if subprocess.run(command, cwd=work, check=False).returncode:
         raise SiteError("Zensical failed. It names the copies of the pages; correct the originals")
-    search.write_sections(work / "html")
+    search.write_index(work / "html")
     return work / "html"
 
 

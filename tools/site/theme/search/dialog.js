@@ -1,6 +1,6 @@
-// The search dialog. The sections are loaded and indexed when a reader first opens it.
+// The search dialog. The index is loaded when a reader first opens it.
 const MAX_RESULTS = 12;
-const PREVIEW_CHARACTERS = 160;
+const LAST_QUERY = "ottla-search";
 
 const dialog = document.querySelector("#search");
 const input = dialog.querySelector("input");
@@ -11,7 +11,7 @@ let searching;
 async function load() {
   const [{ prepareSearch }, response] = await Promise.all([
     import("./ranking.js"),
-    fetch(new URL("sections.json", import.meta.url)),
+    fetch(new URL("index.json", import.meta.url)),
   ]);
   return prepareSearch(await response.json());
 }
@@ -23,8 +23,7 @@ function element(tag, text) {
 function describe(section) {
   const link = Object.assign(document.createElement("a"), { href: new URL(`../${section.location}`, import.meta.url) });
   const heading = section.title === section.page ? section.page : `${section.page} › ${section.title}`;
-  const preview = section.text.length > PREVIEW_CHARACTERS ? `${section.text.slice(0, PREVIEW_CHARACTERS)}…` : section.text;
-  link.append(element("b", heading), element("small", preview));
+  link.append(element("b", heading), element("small", section.preview));
   const item = document.createElement("li");
   item.append(link);
   return item;
@@ -32,9 +31,11 @@ function describe(section) {
 
 async function showResults() {
   try {
-    const found = (await (searching ??= load()))(input.value).slice(0, MAX_RESULTS);
-    list.replaceChildren(...found.map(describe));
-    status.textContent = input.value.trim() && !found.length ? "Nothing was found." : "";
+    const search = await (searching ??= load());
+    const { query, sections } = search(input.value);
+    list.replaceChildren(...sections.slice(0, MAX_RESULTS).map(describe));
+    if (!sections.length) status.textContent = query.trim() ? "Nothing was found." : "";
+    else status.textContent = query === input.value ? "" : `Results for “${query}”`;
   } catch (error) {
     console.error(error);
     status.textContent = "The search could not be loaded. Reload the page to retry."; // browsers remember a failed import
@@ -42,7 +43,7 @@ async function showResults() {
 }
 
 async function followFirstResult() {
-  await showResults(); // the reader may have typed faster than the sections load
+  await showResults(); // the reader may have typed faster than the index loads
   if (dialog.open) list.querySelector("a")?.click();
 }
 
@@ -60,7 +61,7 @@ function moveFocus(step) {
 
 document.querySelector("#open-search").addEventListener("click", open);
 input.addEventListener("input", showResults);
-dialog.addEventListener("click", ({ target }) => (target === dialog || target.closest("a")) && dialog.close());
+dialog.addEventListener("click", ({ target }) => (target === dialog || target.closest("a, button")) && dialog.close());
 dialog.addEventListener("keydown", (event) => {
   event.stopPropagation(); // the theme would take letters for its own shortcuts
   if (event.key === "Enter" && event.target === input && !event.isComposing) followFirstResult();
@@ -75,3 +76,8 @@ addEventListener("keydown", (event) => {
     open();
   }
 });
+
+// The first result is not always the right one, so the next page offers the same query.
+// This comes last, because `sessionStorage` throws in a browser that blocks cookies.
+input.addEventListener("input", () => sessionStorage.setItem(LAST_QUERY, input.value));
+input.value = sessionStorage.getItem(LAST_QUERY) ?? "";

@@ -1,84 +1,52 @@
 // Ranks the manual's sections for a question, with MiniSearch's BM25. A section need not have every word.
 import MiniSearch from "../assets/minisearch/index.js";
-import { stemmer } from "../assets/stemmer/index.js";
+import { prepareSpelling } from "./spelling.js";
+import { INDEX_OPTIONS, isName, isPair, namesOf, pairsOf, termOf, termsOf } from "./terms.js";
 
-const FILLERS = new Set(
-  "a an and are at be by can do does for from how i in is it me my of on or our s should the to we what why with you your".split(" "),
+// In "get compression working", only the noun says what the reader is looking for.
+const COMMON_VERBS = new Set(
+  termsOf("use get make set run check see show find want need work have try turn enable handle give change"),
 );
+const FIELD_BOOSTS = { title: 2, defined: 2, quoted: 2 };
+const WEIGHT_OF_DEFINITION = 2; // a guide has 1; see search.py
+const IGNORE_LENGTH = { k: 1.2, b: 0, d: 0.5 }; // MiniSearch's parameters of BM25, but for `b`
 
-// The manual's own word comes first, followed by others that readers use for the same thing.
-const SYNONYMS = [
-  "record message event",
-  "delete remove purge",
-  "tls ssl https",
-  "login authentication",
-  "acl permission authorization",
-  "setting configuration config",
-  "queue task",
-  "console ui dashboard gui",
-  "command cli terminal",
-  "container docker podman",
-  "broker server",
-  "performance fast speed throughput",
-  "twice duplicate",
-  "rewind reprocess",
-  "stop shutdown",
-  "large big",
-];
-const MAIN_TERMS = new Map(
-  SYNONYMS.map((line) => line.split(" ").map(stemmer)).flatMap((terms) => terms.map((term) => [term, terms[0]])),
-);
-
-const WORD = /[\p{L}\p{N}]+/gu;
-const LAST_WORD = /[\p{L}\p{N}]+$/u;
-
-/** Return the terms of a text, and each pair of neighbours, so that "add partitions" prefers that very phrase. */
-function termsOf(text) {
-  const words = text.toLowerCase().replace(/\b(back|set|log) (up|in)\b/g, "$1$2").match(WORD) ?? [];
-  const terms = words.filter((word) => !FILLERS.has(word)).map(stemmer).map((stem) => MAIN_TERMS.get(stem) ?? stem);
-  return [...terms.slice(1).map((term, number) => `+${terms[number]}+${term}`), ...terms];
+function worthOf(term) {
+  if (isName(term)) return 2;
+  if (isPair(term)) return 0.5;
+  return COMMON_VERBS.has(term) ? 0.3 : 1;
 }
 
-/** Return the words of the sections, the most frequent first. */
-function wordsOf(sections) {
-  const counts = new Map();
-  for (const { title, text } of sections) {
-    for (const word of `${title} ${text}`.toLowerCase().match(WORD) ?? []) counts.set(word, (counts.get(word) ?? 0) + 1);
-  }
-  return [...counts.keys()].sort((one, other) => counts.get(other) - counts.get(one));
+function scoreOf(result, names) {
+  // MiniSearch multiplies a score by the number of terms that match, so two common verbs would beat the word that matters.
+  const worth = result.queryTerms.reduce((sum, term) => sum + worthOf(term), 0);
+  const relevance = (result.score / result.queryTerms.length) * worth;
+  const isDefinition = names.some((name) => result.match[name]?.includes("defined"));
+  return relevance * (isDefinition ? WEIGHT_OF_DEFINITION : result.weight);
 }
 
 /**
- * Complete the query's last word, unless it is one of `words` already. MiniSearch's search by prefix is not enough,
- * because the index has only stems and main terms: "transactio" is no prefix of "transact", nor "dock" of "contain".
+ * Return a function that searches the index which build.js has written. That function returns the best section of each
+ * page, best first, and the query with its spelling mended.
  */
-function completed(query, words) {
-  return query.toLowerCase().replace(LAST_WORD, (start) => {
-    if (FILLERS.has(start) || words.includes(start)) return start;
-    return words.find((word) => word.startsWith(start)) ?? start;
-  });
-}
+export function prepareSearch(built) {
+  const searchOptions = { tokenize: (term) => [term], boost: FIELD_BOOSTS, boostTerm: worthOf };
+  const index = MiniSearch.loadJS(built.index, { ...INDEX_OPTIONS, searchOptions });
+  const mend = prepareSpelling(built.words, (word) => index.search(termOf(word)).length > 0);
 
-/** Return a function that finds the best section of each page for a query, best first. */
-export async function prepareSearch(sections) {
-  const index = new MiniSearch({ fields: ["title", "links", "page", "text"], tokenize: termsOf });
-  await index.addAllAsync(sections.map((section, id) => ({ id, ...section })), { chunkSize: 200 });
-  const words = wordsOf(sections);
-
-  return (query) => {
-    const name = query.trim().toLowerCase();
-    const isName = /[._]|[a-z][A-Z]/.test(query.trim());
-    const hasName = (section) => isName && section.title.toLowerCase() === name;
-    const results = index.search(completed(query, words), {
-      boost: { title: 2, links: 2 },
-      boostDocument: (id) => (hasName(sections[id]) ? 100 : sections[id].weight),
-      prefix: (term, number, terms) => number === terms.length - 1, // the last word may be unfinished
+  return (typed) => {
+    const query = mend(typed);
+    const terms = termsOf(query);
+    const names = namesOf(query);
+    const results = index.search({
+      queries: [
+        ...new Set([...terms, ...pairsOf(terms)]),
+        { queries: names, bm25: IGNORE_LENGTH }, // or the command with the fewest options would win for `--from`
+      ],
     });
-    const bestOfPage = new Map();
-    for (const { id } of results) {
-      const page = sections[id].location.split("#")[0];
-      if (!bestOfPage.has(page)) bestOfPage.set(page, sections[id]);
-    }
-    return [...bestOfPage.values()];
+    const ranked = results.map((result) => ({ ...result, score: scoreOf(result, names) }));
+    ranked.sort((one, other) => other.score - one.score);
+    const pages = Map.groupBy(ranked, ({ location }) => location.split("#")[0]);
+    return { query, sections: [...pages.values()].map(([best]) => best) };
   };
 }
