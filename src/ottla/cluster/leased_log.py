@@ -25,6 +25,9 @@ class LeaseListener(Protocol):
     def on_discarded(self, partitions: Collection[TopicPartition], error: StoreError) -> None:
         """Records of these partitions could not be uploaded. The partitions have resigned, and need a new term."""
 
+    def on_cache_lost(self, partitions: Collection[TopicPartition]) -> None:
+        """The cached copies of these partitions lack bytes. The partitions must resign, and need a new term."""
+
     def expect_retry(
         self, partition: TopicPartition, producer: ProducerIdentity, sequence: int, expires_ms: int
     ) -> None:

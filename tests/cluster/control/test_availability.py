@@ -2,13 +2,14 @@
 
 import asyncio
 import errno
+import os
 from concurrent.futures import Future
 from unittest.mock import AsyncMock
 
 import pytest
 
 from ottla.cli.commands.ready import why_not_ready
-from ottla.client import Admin, ClusterSettings
+from ottla.client import Admin, ClusterSettings, Consumer
 from ottla.client.errors import ConnectionLost
 from ottla.cluster.control.probes import Probes
 from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
@@ -53,6 +54,21 @@ async def test_a_broker_that_can_renew_its_lease_but_not_connect_yields(nodes):
     faulty.proxy.is_down = True
     await healthy.wire.create("t", partitions=2)
     await gives_up_and_returns(nodes, faulty, healthy, "cannot connect", faulty.proxy.restore)
+
+
+@pytest.mark.parametrize("damage", [os.remove, lambda path: os.truncate(path, 0)], ids=["deleted", "truncated"])
+@clustered
+async def test_a_consumer_gets_the_records_of_a_cached_file_that_is_lost(nodes, database_store, damage):
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    await node.wire.append("t", b"old")
+    lease_id = node.lease.incarnation_id
+    damage(node.control.leadership.log.log(TopicPartition("t", 0)).active.file.path)
+    async with Consumer(node.server.address, auto_offset_reset="earliest") as consumer:
+        await consumer.assign([("t", 0)])
+        assert (await consumer.next_record(30_000)).value == b"old"
+    assert await node.wire.append("t", b"new") == 1
+    assert node.lease.incarnation_id == lease_id, "the broker gave up all its partitions"
 
 
 @clustered

@@ -97,6 +97,9 @@ class Node:
     def on_discarded(self, partitions, error):
         self.events.append((set(partitions), str(error)))
 
+    def on_cache_lost(self, partitions):
+        self.events.append(set(partitions))
+
     def expect_retry(self, *retry):
         self.expected_retries.append(retry)
 

@@ -494,17 +494,17 @@ async def test_sealing_and_compaction_advance_no_other_partition(cluster):
     assert [await cluster.count(f"partition where {column} > 0") for column in ("sealed_end", "cleaned_to")] == [1, 1]
 
 
+@pytest.mark.parametrize("damage", [os.remove, lambda path: os.truncate(path, 100)], ids=["deleted", "truncated"])
 @on_loop
-async def test_a_cached_block_that_was_truncated_is_not_served_but_downloaded_again(cluster):
+async def test_an_incomplete_cached_block_is_downloaded_again(cluster, damage, caplog):
     node = await cluster.start(TP)
     await write_segments(node, [b"a", b"b"])
     node = await cluster.fail_over(node)
     assert await node.values() == [b"a", b"b"]
-    ((path, size_bytes),) = node.log.blocks._blocks.values()
-    os.truncate(path, size_bytes // 2)
-    with pytest.raises(KafkaStorageError, match="truncated"):
-        await node.values()
+    ((path, _),) = node.log.blocks._blocks.values()
+    damage(path)
     assert await node.values() == [b"a", b"b"]
+    assert "a cached block of t-0 is incomplete" in caplog.text
 
 
 @on_loop

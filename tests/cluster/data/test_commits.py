@@ -11,10 +11,14 @@ import pytest
 
 from ottla.cluster.data import committer, sealer
 from ottla.cluster.data.cache_directory import CacheDirectory
+from ottla.cluster.data.log import ClusterStateStore
 from ottla.cluster.errors import ClusterError, StoreError
+from ottla.engine import ReadLimit, Shard
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import OFFSETS_TOPIC, TopicPartition
+from ottla.records.compression import Codec
 from ottla.records.validation import ProduceRules, validate_produced
+from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER
 from tests.cluster.data.harness import BUDGET, LARGE, OTHER, TP, durable, on_loop, settled, topic_id
 from tests.cluster.proxy import Proxy
 from tests.support.batches import writable_batch
@@ -159,6 +163,40 @@ async def test_a_cache_that_is_truncated_in_use_corrupts_nothing(cluster):
     assert not (await settled(node.append(b"misplaced" * 50))).is_durable
     assert "truncated" in node.events[0]
     assert await (await cluster.fail_over(node)).values() == [b"kept"]
+
+
+@pytest.mark.parametrize("damage", [os.remove, lambda path: os.truncate(path, 70)], ids=["deleted", "truncated"])
+@pytest.mark.parametrize("use", ["fetch", "search by time", "load of a coordinator", "none"])
+@on_loop
+async def test_an_incomplete_cached_copy_is_never_read_and_is_reported_once(cluster, damage, use, caplog):
+    node = await cluster.start(TP, OTHER)
+    await node.write(b"a", b"b")
+    await node.write(b"other", partition=OTHER)
+    path = node.log.log(TP).active.file.path
+    damage(path)
+    uses = {
+        "fetch": lambda: node.log.read(TP, 1, ReadLimit(1000, 2, True)),
+        "search by time": lambda: node.log.offset_for_timestamp(TP, 0),
+        "load of a coordinator": lambda: list(ClusterStateStore(node.log, cluster.clock, Codec.NONE).load(Shard(*TP))),
+    }
+    if use == "none":
+        await node.jobs.check_cache()
+    for _ in range(2 * (use in uses)):
+        with pytest.raises(NotLeaderOrFollower):
+            uses[use]()
+    assert await until(lambda: node.events) == [{TP}]
+    assert caplog.text.count(f"the cached copy of t-0 is incomplete, and will be loaded again: {path}") == 1
+    assert await node.values(OTHER) == [b"other"]
+
+
+def test_a_cache_whose_files_were_all_deleted_is_opened_and_marked_again(tmp_path):
+    (tmp_path / "cache/t-0.7").mkdir(parents=True)
+    cache = CacheDirectory(str(tmp_path), offload=None)
+    cache.open()
+    (tmp_path / CLUSTER_CACHE_MARKER).unlink()
+    cache.probe()
+    cache.close()
+    assert (tmp_path / CLUSTER_CACHE_MARKER).exists()
 
 
 def test_a_directory_that_is_not_marked_as_a_cache_is_not_cleared(tmp_path):

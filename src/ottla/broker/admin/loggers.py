@@ -56,6 +56,7 @@ MODULES: Final = (
     "ottla.cluster.control.plane",
     "ottla.cluster.control.startup",
     "ottla.cluster.data.block_cache",
+    "ottla.cluster.data.cache_watch",
     "ottla.cluster.data.compactor",
     "ottla.cluster.data.inline_budget",
     "ottla.cluster.data.leadership",

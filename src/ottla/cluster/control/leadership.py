@@ -1,8 +1,8 @@
 """`ClusterLeadership`: makes a cluster broker's partitions and coordinator shards follow the metadata.
 
 A partition that is assigned to this broker is loaded and then served. One that has to move is no longer served, is
-drained, and is then handed over in a metadata change. One whose uncommitted records were discarded takes the same
-steps, although it stays on this broker: it is loaded again, and its offsets are reused only in a new epoch.
+drained, and is then handed over in a metadata change. One whose uncommitted records or cached files are gone takes the
+same steps, although it stays on this broker: it is loaded again, and its offsets are reused only in a new epoch.
 """
 
 import logging
@@ -182,7 +182,7 @@ class ClusterLeadership:
         self._resign(leaving)
 
     def begin_new_terms(self, discarded: Collection[TopicPartition]) -> None:
-        """Hand over the partitions whose records were discarded, normally to this broker."""
+        """Hand over the partitions whose uncommitted records or cached files are gone, normally to this broker."""
         tenures = [tenure for partition, tenure in self._tenures.items() if partition.topic_partition in discarded]
         for tenure in tenures:
             tenure.has_discarded = True

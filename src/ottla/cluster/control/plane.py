@@ -402,6 +402,9 @@ class ControlPlane:
         self.leadership.begin_new_terms(partitions)
         self._monitor.note_discard(error)
 
+    def on_cache_lost(self, partitions: Collection[TopicPartition]) -> None:
+        self.leadership.begin_new_terms(partitions)
+
     def expect_retry(
         self, partition: TopicPartition, producer: ProducerIdentity, sequence: int, expires_ms: int
     ) -> None:

@@ -1,6 +1,7 @@
 """A bounded disk cache of the blocks of sealed segments, evicting the least recently used."""
 
 import asyncio
+import errno
 import logging
 import os
 from collections import OrderedDict
@@ -80,9 +81,12 @@ class BlockCache:
             path, block_bytes = self._blocks[key]
             try:
                 parts.append(read_exactly(path, start, min(end - number * BLOCK_BYTES, block_bytes) - start))
-            except OSError:
+            except OSError as error:
                 self._evict(key)  # the next read downloads it again
-                raise
+                if error.errno not in (errno.ENOENT, errno.EIO):  # such as a lack of descriptors
+                    raise
+                _log.warning("a cached block of %s is incomplete, and will be loaded again: %s", partition, error)
+                return self.read(partition, sealed, position, size_bytes)
         return b"".join(parts)
 
     def read_ahead(

@@ -15,6 +15,7 @@ from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, LOCK_FILE, is_s
 
 MIN_FREE_BYTES: Final = 4 << 20
 """Enough for one block of a sealed segment."""
+_CONTENTS: Final = "cache"
 _MARKER_TEXT: Final = b"This directory is the cache of an Ottla cluster broker, which clears it at every start.\n"
 
 
@@ -34,14 +35,19 @@ class CacheDirectory:
         self.path = path
         self.filesystem = CacheFileSystem()
         self._offload = offload
-        self._contents = f"{path}/cache"
+        self._contents = f"{path}/{_CONTENTS}"
+        self._marker = f"{path}/{CLUSTER_CACHE_MARKER}"
         self._numbers = itertools.count()
         self._lock: Lock | None = None
 
     def check(self) -> None:
         """Raise `ClusterError` unless the directory is missing, empty or marked as a cache. Changes nothing."""
         names = os.listdir(self.path) if self.filesystem.exists(self.path) else []
-        if CLUSTER_CACHE_MARKER not in names and not all(map(is_system_name, names)):
+        if CLUSTER_CACHE_MARKER in names:
+            return
+        if _CONTENTS in names and _has_only_folders(self._contents):  # all files were deleted, including the marker
+            names.remove(_CONTENTS)
+        if not all(map(is_system_name, names)):
             raise ClusterError(
                 f"{self.path} is not empty and is not a cluster broker's cache; choose an empty directory (--data), "
                 "and move a single broker's data with `ottla cluster import`"
@@ -55,7 +61,7 @@ class CacheDirectory:
             raise ClusterError(f"{self.path} is in use by another broker; give each broker its own directory (--data)")
         try:
             self.check()
-            self.filesystem.write(f"{self.path}/{CLUSTER_CACHE_MARKER}", _MARKER_TEXT)
+            self.filesystem.write(self._marker, _MARKER_TEXT)
             self.filesystem.sync_directory(self.path)
             self.filesystem.remove_tree(self._contents)
             os.mkdir(self._contents)
@@ -66,9 +72,9 @@ class CacheDirectory:
 
     def probe(self) -> None:
         """Raise `OSError` unless the cache has space and accepts a new file. Blocks."""
-        if not os.path.isdir(self._contents):  # deleted by hand; unmarked, it would be refused at the next startup
-            os.makedirs(self._contents)
-            self.filesystem.write(f"{self.path}/{CLUSTER_CACHE_MARKER}", _MARKER_TEXT)
+        os.makedirs(self._contents, exist_ok=True)
+        if not os.path.exists(self._marker):  # deleted by hand; unmarked, the cache would be refused at the next start
+            self.filesystem.write(self._marker, _MARKER_TEXT)
         if shutil.disk_usage(self._contents).free < MIN_FREE_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
         with tempfile.TemporaryFile(dir=self._contents) as file:
@@ -86,3 +92,10 @@ class CacheDirectory:
             shutil.rmtree(self._contents, ignore_errors=True)
             self._lock.release()
             self._lock = None
+
+
+def _has_only_folders(path: str) -> bool:
+    """Return whether `path` is a folder with no file or link at any depth."""
+    if os.path.islink(path) or not os.path.isdir(path):
+        return False
+    return all(_has_only_folders(f"{path}/{name}") for name in os.listdir(path))

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 from uuid import UUID
 
+from ottla.cluster.data.cache_watch import CacheWatch
 from ottla.cluster.data.commit_watch import CommitWatch
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.loader import Loader
@@ -46,7 +47,10 @@ class PartitionLeadership:
         self.committer = Committer(resources, self.writer, sealer, self.tasks, self._on_discarded)
         self._reads = resources.services.database.session()
         self.pager = Pager(self.writer, self._reads, self.tasks, self._offload)
-        self.maintenance = Maintenance(resources, self.writer, self.committer, self.pager, self.serving.values())
+        self.cache_watch = CacheWatch(self._offload, listener.on_cache_lost)
+        self.maintenance = Maintenance(
+            resources, self.writer, self.committer, self.pager, self.serving.values(), cache_watch=self.cache_watch
+        )
         self.loader = Loader(resources, self.writer, self.tasks, self.serving)
 
     def lead(self, partition: TopicPartition) -> Ticket | None:

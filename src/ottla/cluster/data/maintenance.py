@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Final
 
+from ottla.cluster.data.cache_watch import CacheWatch
 from ottla.cluster.data.collector import Collector, delete_delay_ms
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.compactor import Compactor
@@ -24,6 +25,7 @@ from ottla.health.health import Problem, ProblemKind
 BUDGET_INTERVAL_MS: Final = 1000
 SUMMARY_INTERVAL_MS: Final = 1000
 SNAPSHOT_INTERVAL_MS: Final = 10_000
+CACHE_INTERVAL_MS: Final = 10_000
 PACK_INTERVAL_MS: Final = 60_000
 ORPHAN_INTERVAL_MS: Final = 3_600_000
 ORPHAN_TIME_SHARE: Final = 0.01
@@ -41,6 +43,8 @@ class Maintenance:
         committer: Committer,
         pager: Pager,
         partitions: Collection[LedPartition],
+        *,
+        cache_watch: CacheWatch,
     ) -> None:
         """`partitions` is a live view of the partitions being served."""
         services, settings = resources.services, resources.settings
@@ -50,6 +54,7 @@ class Maintenance:
         self._committer = committer
         self._pager = pager
         self._partitions = partitions
+        self._cache_watch = cache_watch
         self._orphan_interval_ms = ORPHAN_INTERVAL_MS
         self._failures: dict[str, tuple[float, str]] = {}
         """Since when each failing job has been failing, and its last error."""
@@ -75,6 +80,7 @@ class Maintenance:
             "the inline budget check": (self.adjust_budget, lambda: BUDGET_INTERVAL_MS),
             "the size cap": (self.cap.check_if_due, lambda: 0),
             "freeing space": (self.free_space, lambda: 0),
+            "the cache check": (self.check_cache, lambda: CACHE_INTERVAL_MS),
             "packing": (self.pack, lambda: 0 if self._packer.is_behind else PACK_INTERVAL_MS),
             "summarising old segments": (self.summarise, lambda: SUMMARY_INTERVAL_MS),
             "retention": (self.apply_retention, lambda: retention_ms),
@@ -145,6 +151,9 @@ class Maintenance:
         if self._resources.services.store.is_in_database:  # large runs stay in the table until they are sealed
             table_bytes = max(table_bytes - brokers * MAX_TAIL_BYTES, 0)
         self._committer.budget.adjust(self._resources.inline_bytes_per_second, brokers, table_bytes)
+
+    async def check_cache(self) -> None:
+        await self._cache_watch.check_all(self._partitions)
 
     async def pack(self) -> None:
         await self._packer.pack(self._partitions)

@@ -12,8 +12,10 @@ import asyncio
 import errno
 import logging
 import math
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from operator import attrgetter
 from typing import Final
 
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
@@ -83,6 +85,12 @@ class LedPartition:
     @property
     def unsealed(self) -> list[Segment]:
         return [*(one.segment for one in self.rolled), self.log.active]
+
+    def segments_to_read(self, offset: int) -> Sequence[Segment]:
+        """Return the first cached segment with records at or above `offset`, or none."""
+        segments = self.log.segments
+        index = bisect_right(segments, offset, key=attrgetter("next_offset"))
+        return segments[index : index + 1]
 
     @property
     def tail_bytes(self) -> int:
