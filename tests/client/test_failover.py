@@ -137,7 +137,7 @@ def test_a_join_does_not_wait_for_a_frozen_coordinator_that_the_cluster_has_fenc
         async with Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest", cluster=settings()) as consumer:
             cluster.reply(ApiKey.JOIN_GROUP, fence)
             await consumer.subscribe(TOPIC)
-            assert await consumer.next_record(40_000) is not None
+            assert await consumer.next_record(5000) is not None
 
     cluster.run(work)
 

@@ -30,7 +30,7 @@ class Throttler:
     @property
     def pauses(self) -> list[int]:
         """Whole seconds between one request and the next."""
-        return [int(later - earlier) for earlier, later in zip(self.times, self.times[1:], strict=False)]
+        return [int(round(later - earlier, 6)) for earlier, later in zip(self.times, self.times[1:], strict=False)]
 
 
 async def produce(*values: bytes, acks: int | str = "all", request_timeout_ms: int = 30_000) -> None:

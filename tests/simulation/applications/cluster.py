@@ -11,8 +11,10 @@ import itertools
 import math
 from contextlib import suppress
 from dataclasses import dataclass, field
+from random import Random
 
 from tests.simulation.clients.client import GROUP, TRANSACTION
+from tests.simulation.model import require
 
 KINDS = (
     "moved_leaders",
@@ -28,6 +30,8 @@ NODE_IDS = (1, 2, 3)
 NO_NODE = -1
 FENCING_SECONDS = 9
 """Kafka's `broker.session.timeout.ms`."""
+PATIENCE_SECONDS = 5
+"""How long a client may wait for a frozen node that is fenced, if nothing keeps it from asking the other nodes."""
 
 
 @dataclass(eq=False)
@@ -95,11 +99,17 @@ class Node:
         self.node_id = node_id
         self.host = f"node-{node_id}"
         self.is_up = True
+        self.accepts_while_down = False
+        """Whether it answers ApiVersions and logins, and then disconnects, as without its database."""
         self.is_running = asyncio.Event()
         """Clear while the node is frozen."""
         self.is_running.set()
         self.stale_view = None
         self.fronts = {}
+
+    @property
+    def accepts_connections(self):
+        return self.is_up or self.accepts_while_down
 
 
 class Cluster:
@@ -108,6 +118,8 @@ class Cluster:
         self.kinds = kinds
         self.gives_leader_hints = world.chance(0.6)
         self.has_sessions = world.chance(0.7)
+        self.has_broker_faults = False
+        """Whether the real broker has faults too, which affect all nodes."""
         self.withholding_faults = 0
         """While there are any, most fetches return no records, as after slow reads from tiered storage."""
         self.nodes = {node_id: Node(node_id) for node_id in NODE_IDS}
@@ -200,6 +212,7 @@ class Cluster:
         if node := self._choose_victim():
             self.world.trace("fault: stopped", node.host)
             node.is_up = False
+            node.accepts_while_down = Random(f"{self.world.seed} {self.world.loop.now}").random() < 0.3
             for front in list(node.fronts):
                 front.abort()
             if self.world.chance(0.5):
@@ -220,11 +233,26 @@ class Cluster:
         for kind, coordinator in self.view.coordinators.items():
             if coordinator == node.node_id:
                 self._move_coordinator(kind)
+        watching = self.world.loop.spawn(self._require_abandoned(node))
         await self._last(0.5, 10, 40, 80)
+        watching.cancel()
         self.world.trace("fault: back", node.host)
         self.view.hosts[node.node_id] = node.host
         for key in offline:
             self._elect(key, node.node_id)
+
+    async def _require_abandoned(self, node):
+        """Clients must not wait for their request timeout at a node that the others no longer list."""
+        others = [one for one in self.nodes.values() if one is not node]
+        since = self.world.loop.now
+        while True:
+            await asyncio.sleep(0.5)
+            are_current = all(one.is_up and one.is_running.is_set() and not one.stale_view for one in others)
+            if not are_current or self.has_broker_faults or not self._stage.network.is_healthy:
+                since = self.world.loop.now
+            for front in node.fronts:
+                seconds = self.world.loop.now - max(since, front.working_since)
+                require(seconds <= PATIENCE_SECONDS, "waits for a fenced broker", node.host)
 
     async def stale_metadata(self):
         """A node loses touch with the controller, and goes on serving reads as the leader or follower that it was."""

@@ -36,6 +36,7 @@ COORDINATED = dict.fromkeys((ApiKey.INIT_PRODUCER_ID, ApiKey.END_TXN), TRANSACTI
     ),
     GROUP,
 )
+LOGIN = (ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
 TOPIC_IDS_FROM = 13
 """A version of Metadata, Produce and Fetch that has topic ids."""
 REMOTE_READ_SECONDS = 0.5
@@ -59,6 +60,8 @@ class Front:
         """The partitions of the connection's fetch session."""
         self._names = {}
         """Their topics by id, if the client uses names."""
+        self.working_since = math.inf
+        """When the client began to wait for a response to more than a greeting or metadata."""
         node.fronts[self] = None
 
     def receive(self, data):
@@ -66,6 +69,8 @@ class Front:
             self.abort()
         else:
             self._frames.append(data)
+            if decode_request_header(memoryview(data)[4:])[0].api_key not in (*LOGIN, ApiKey.METADATA):
+                self.working_since = min(self.working_since, self._world.loop.now)
             if len(self._frames) == 1:
                 self._world.loop.spawn(self._serve())
 
@@ -80,6 +85,7 @@ class Front:
                 response = await self._respond(self._frames[0])
                 await self._wait_while_frozen()
                 self._frames.popleft()
+                self.working_since = math.inf
                 self._on_response(response)
         except ConnectionError:
             self.abort()
@@ -92,6 +98,8 @@ class Front:
     async def _respond(self, data):
         header, position = decode_request_header(memoryview(data)[4:])
         key, self._version = ApiKey(header.api_key), header.api_version
+        if not self._node.is_up and key not in LOGIN:
+            raise ConnectionError
         handler = getattr(self, key.name.lower(), None)
         needs_request = handler or key is ApiKey.INIT_PRODUCER_ID
         request = decode(API[key].request, self._version, data, 4 + position) if needs_request else None

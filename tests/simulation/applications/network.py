@@ -41,6 +41,10 @@ FORGET_SECONDS = 240
 """Azure's load balancer forgets an idle connection after this long, and tells neither end."""
 
 
+def never_silent(socket, api_key):
+    return False
+
+
 class Network:
     """Stands in for `loop.create_connection`."""
 
@@ -54,7 +58,7 @@ class Network:
         """The applications whose packets are held back."""
         self.held = []
         self.forgotten = []
-        self.is_silent = lambda socket, api_key: False
+        self.is_silent = never_silent
         """Whether a broker takes no notice of a request, nor of any later one on its connection."""
         self.versions = {}
         """The highest version that the servers offer, for each API in which they are older than the real broker."""
@@ -69,7 +73,7 @@ class Network:
         while application in self.unreachable or (self.cluster and host in self.cluster.black_holes):
             await asyncio.sleep(1)
         node = self.cluster and self.cluster.node_at(host)
-        if not self.world.machine.is_accepting or (self.cluster and not (node and node.is_up)):
+        if not self.world.machine.is_accepting or (self.cluster and not (node and node.accepts_connections)):
             raise ConnectionRefusedError
         protocol = protocol_factory()
         socket = Socket(self, application, protocol, node, host, port)
@@ -121,8 +125,13 @@ class Network:
 
         self.is_silent = lose_response
 
+    @property
+    def is_healthy(self):
+        has_fault = self.unreachable or self.forgotten or self.refuses_logins or self.is_silent is not never_silent
+        return not has_fault and self.max_delay_seconds <= 0.002
+
     def heal(self):
-        self.is_silent = lambda socket, api_key: False
+        self.is_silent = never_silent
         while self.forgotten:
             self.forgotten.pop().broker_end.abort()
         self.max_delay_seconds, self.refuses_logins, self.unreachable = 0.002, False, []

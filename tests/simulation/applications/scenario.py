@@ -206,7 +206,10 @@ class Scenario:
         disturbing = [world.loop.spawn(self._disturb_network())]
         disturbing += [world.loop.spawn(self.cluster.disturb())] if self.cluster else []
         # The real broker's faults affect all nodes at once, and would hide those of single nodes.
-        await (asyncio.sleep(seconds) if self.cluster and world.chance(0.7) else self.faults.inject(seconds))
+        has_broker_faults = not (self.cluster and world.chance(0.7))
+        if self.cluster:
+            self.cluster.has_broker_faults = has_broker_faults
+        await (self.faults.inject(seconds) if has_broker_faults else asyncio.sleep(seconds))
         for task in disturbing:
             task.cancel()
         if self.cluster:

@@ -266,7 +266,7 @@ class ClassicMembership(GroupMembership):
                     JoinGroupRequestProtocol(name=name, metadata=subscription) for name in self._settings.assignors
                 ],
             )
-            with self._ending_outage_if_held(), self._watching_brokers():
+            with self._ending_outage_if_held():
                 response = await connection.call(ApiKey.JOIN_GROUP, request, JoinGroupResponse, self._join_timeout_ms)
             error = error_for_code(response.error_code)
             if isinstance(error, MemberIdRequired):  # a new member first gets its id, and then joins with it
@@ -305,8 +305,7 @@ class ClassicMembership(GroupMembership):
             assignments=assignments,
         )
         sent_at = self._lease.now()
-        with self._watching_brokers():
-            response = await connection.call(ApiKey.SYNC_GROUP, request, SyncGroupResponse, self._join_timeout_ms)
+        response = await connection.call(ApiKey.SYNC_GROUP, request, SyncGroupResponse, self._join_timeout_ms)
         raise_error(response.error_code)
         self._lease.renew(sent_at)
         return decode_assignment(response.assignment)
@@ -359,30 +358,6 @@ class ClassicMembership(GroupMembership):
             has_timed_out = held_seconds >= self._rebalance_timeout_ms / 1000
             if held_seconds >= LONG_JOIN_SECONDS and not has_timed_out:
                 self._failing_since = loop.time()  # matters only if a later request of this join fails
-
-    @contextmanager
-    def _watching_brokers(self) -> Iterator[None]:
-        """Refresh the metadata while the coordinator holds a request, which it may do for minutes.
-
-        A frozen coordinator looks like a long rebalance. But the cluster soon drops a frozen broker from its metadata.
-        When a refresh shows that, the client closes its connections to that broker. The held request then fails, and
-        the member looks for the new coordinator.
-        """
-        loop, cluster = asyncio.get_running_loop(), self._link.cluster
-        seconds = cluster.settings.connection.request_timeout_ms / 1000
-        timer: asyncio.TimerHandle
-
-        def refresh() -> None:
-            nonlocal timer
-            timer = loop.call_later(seconds, refresh)
-            if len(cluster.brokers) > 1:
-                cluster.refresh_soon()
-
-        timer = loop.call_later(seconds, refresh)
-        try:
-            yield
-        finally:
-            timer.cancel()
 
     # ---- applying an assignment
 

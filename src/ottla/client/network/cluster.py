@@ -21,6 +21,7 @@ from ottla.client.network.metadata import (
     PartitionInfo,
     TopicInfo,
     discard_epochs,
+    listed_brokers,
     newest_epochs,
     topic_info,
 )
@@ -217,6 +218,7 @@ class Cluster:
         attempt = 0
         async with self.time_limit() as deadline:
             while True:
+                connection = None
                 try:
                     connection = await (self.any_connection() if node_id is None else self.connection_to(node_id))
                     response = await call_with_sasl_hint(
@@ -225,6 +227,8 @@ class Cluster:
                 except KafkaError as error:
                     self.check_generation(generation)
                     attempt += 1
+                    if api_key == ApiKey.METADATA and connection is not None:
+                        self._pool.note_failure(connection)  # it accepts connections, and would be chosen again
                     if isinstance(error, ClusterUnreachable) or reaction_to(error) is Reaction.GIVE_UP:
                         raise
                     await self.pause(attempt, deadline, error)
@@ -451,9 +455,7 @@ class Cluster:
             self._pool.cluster_id = response.cluster_id
         self.controller_id = response.controller_id
         if response.brokers:  # a broker that is just starting may know none
-            self._update_brokers(
-                {row.node_id: BrokerAddress(row.node_id, row.host, row.port, row.rack) for row in response.brokers}
-            )
+            self._update_brokers(listed_brokers(response))
         for row in response.topics:
             self._update_topic(row)
 

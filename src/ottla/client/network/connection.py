@@ -6,6 +6,8 @@ closes on a timeout or an invalid response. Broker selection and retries belong 
 A broker serves a connection's requests one after another, and none while it throttles the client. So a request's
 timeout starts again with each response to an earlier request, and when throttling ends.
 
+Long before a timeout, a connection reports that it is *silent*, so that `silent_brokers.py` can find out why.
+
 Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning`.
 """
 
@@ -36,6 +38,10 @@ MUTING_FROM: Final = 2
 MAX_RESPONSE_BYTES: Final = 256 * 1024 * 1024
 """Larger than any fetch response, and smaller than the first bytes of an HTTP or TLS response read as a size."""
 
+SILENT_SECONDS: Final = 2.0
+"""A connection is silent if no byte of a response has come for this long, plus a fetch's own wait."""
+
+_FETCH_APIS: Final = (ApiKey.FETCH, ApiKey.SHARE_FETCH)
 _REAUTHENTICATE_AT: Final = 0.85
 """The fraction of a SASL session's lifetime after which the next request renews it."""
 _SASL_APIS: Final = (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
@@ -86,7 +92,7 @@ class Settings(Protocol):
 class _Waiting:
     """A request that awaits its response."""
 
-    __slots__ = ("api_key", "counts_from", "receive", "timeout_seconds")
+    __slots__ = ("api_key", "counts_from", "held_seconds", "receive", "timeout_seconds")
 
     def __init__(self, receive: Receiver, api_key: ApiKey, timeout_seconds: float, counts_from: float) -> None:
         self.receive = receive
@@ -94,6 +100,8 @@ class _Waiting:
         self.timeout_seconds = timeout_seconds
         self.counts_from = counts_from
         """The earliest loop time at which the timeout starts."""
+        self.held_seconds = 0.0
+        """How long the request asks the broker to wait for records."""
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -104,7 +112,10 @@ class Connection(asyncio.BufferedProtocol):
         self.versions: dict[int, tuple[int, int]] = {}
         self.api_versions = ApiVersionsResponse()
         self.on_lost: Callable[[Connection], None] | None = None
-        self.on_timeout: Callable[[], None] = lambda: None
+        self.on_failure: Callable[[], None] = lambda: None
+        """Ranks this IP address behind the host's others. The connection itself calls it at a timeout."""
+        self.on_silent: Callable[[], None] = lambda: None
+        """Called when `is_silent` becomes true, and again every few seconds while it is."""
         self.session_lifetime_ms = 0
         self.responded_at = 0.0
         """The loop time of the last response."""
@@ -122,8 +133,10 @@ class Connection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._waiting: deque[_Waiting] = deque()
         self._timeout_timer: asyncio.TimerHandle | None = None
-        """One timer serves all requests. It is due no later than the first timeout, and outlives a response."""
+        """One timer serves all requests. It is due by the first timeout or silence, and outlives a response."""
         self._timeout_check_at = math.inf
+        self._checked_until = -math.inf
+        """When that timer was last due. It may fire a little earlier than the loop's clock says."""
         self._lost: asyncio.Future[None] = self._loop.create_future()
         self._close_timer: asyncio.TimerHandle | None = None
         self._reason: str | None = None
@@ -164,6 +177,12 @@ class Connection(asyncio.BufferedProtocol):
     def heard_until(self) -> float:
         """Return the loop time of the last byte from the broker, or the end of throttling if that is later."""
         return max(self._heard_at, self.muted_until)
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether a response is overdue; see `SILENT_SECONDS`."""
+        now = max(self._loop.time(), self._checked_until)
+        return bool(self._waiting) and self.is_open and self._silent_at() <= now
 
     @property
     def in_flight(self) -> int:
@@ -220,12 +239,16 @@ class Connection(asyncio.BufferedProtocol):
         seconds = (self.request_timeout_ms if timeout_ms is None else timeout_ms) / 1000
         correlation_id, buffers = self._machine.send(api_key, api_version, request)
         receive = trace_request(self.address, api_key, api_version, correlation_id, buffers, receive)
-        counts_from = self._loop.time()
+        now = counts_from = self._loop.time()
         if self._reauthentication is not None:  # the handshake may be queued behind a long poll or a JoinGroup
             counts_from = max([counts_from, *map(self._deadline_of, self._waiting)])
-        self._waiting.append(_Waiting(receive, api_key, seconds, counts_from))
-        if counts_from + seconds < self._timeout_check_at:
-            self._check_timeouts_at(counts_from + seconds)
+        waiting = _Waiting(receive, api_key, seconds, counts_from)
+        if api_key in _FETCH_APIS:
+            waiting.held_seconds = getattr(request, "max_wait_ms", 0) / 1000
+        self._waiting.append(waiting)
+        check_at = min(counts_from + seconds, now + waiting.held_seconds + SILENT_SECONDS)
+        if check_at < self._timeout_check_at:
+            self._check_timeouts_at(check_at)
         self._write(buffers)
 
     def send_unanswered(self, api_key: ApiKey, request: Message, api_version: int) -> asyncio.Future[None]:
@@ -263,7 +286,7 @@ class Connection(asyncio.BufferedProtocol):
             self._draining.popleft()[0].set_result(None)
             self._used_at = self._loop.time()
         if self._draining and self._draining[0][2] <= self._loop.time():
-            self.on_timeout()
+            self.on_failure()
             self._abort(f"the broker did not read a request within {self.request_timeout_ms / 1000:g} s")
         elif self._draining:
             self._loop.call_later(_DRAIN_POLL_SECONDS, self._poll_drain)
@@ -455,6 +478,11 @@ class Connection(asyncio.BufferedProtocol):
     def _deadline_of(self, request: _Waiting) -> float:
         return max(request.counts_from, self.responded_at, self.muted_until) + request.timeout_seconds
 
+    def _silent_at(self) -> float:
+        """Only the oldest request counts, because the others wait behind it."""
+        oldest = self._waiting[0]
+        return max(oldest.counts_from, self.heard_until()) + oldest.held_seconds + SILENT_SECONDS
+
     def _check_timeouts_at(self, when: float) -> None:
         if self._timeout_timer is not None:
             self._timeout_timer.cancel()
@@ -462,23 +490,35 @@ class Connection(asyncio.BufferedProtocol):
         self._timeout_timer = self._loop.call_at(when, self._check_timeouts)
 
     def _check_timeouts(self) -> None:
-        due_at = self._timeout_check_at
+        due_at = self._checked_until = self._timeout_check_at
         self._timeout_timer, self._timeout_check_at = None, math.inf
         if not self._waiting:
             return
         first = min(self._waiting, key=self._deadline_of)
         deadline = self._deadline_of(first)
         if deadline <= due_at:
-            self._timed_out(API[first.api_key].name, first.timeout_seconds)
-        else:
-            self._check_timeouts_at(deadline)
+            reason = f"no response to {API[first.api_key].name} within {first.timeout_seconds:g} s"
+            self._time_out(reason, self._loop.time() - first.timeout_seconds)
+            return
+        silent_at = self._silent_at()
+        if silent_at <= due_at:
+            self.on_silent()
+            silent_at = math.inf
+        next_silent_at = max(self._loop.time(), self.muted_until) + SILENT_SECONDS  # of a request behind the oldest
+        self._check_timeouts_at(min(deadline, silent_at, next_silent_at))
 
-    def _timed_out(self, request_name: str, seconds: float) -> None:
+    def give_up(self, reason: str) -> None:
+        """Close as after a timeout, without waiting for it."""
+        if self.is_open:
+            self._time_out(reason, self._waiting[0].counts_from if self._waiting else math.inf)
+
+    def _time_out(self, reason: str, waiting_since: float) -> None:
         """Close after a timeout: responses arrive in order, so all later ones are blocked too."""
-        self.silent_since = max(self.responded_at, self._loop.time() - seconds)
-        self._silent_seconds = self._loop.time() - self.silent_since
-        self.on_timeout()
-        self._abort(f"no response to {request_name} within {seconds:g} s")
+        now = self._loop.time()
+        self.silent_since = max(self.responded_at, min(waiting_since, now))
+        self._silent_seconds = now - self.silent_since
+        self.on_failure()
+        self._abort(reason)
 
     def _abort(self, reason: str) -> None:
         self._reason = reason

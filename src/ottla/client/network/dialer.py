@@ -13,9 +13,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
 
-from ottla.client.errors import ConnectionLost
+from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.network.connection import Connection, describe_socket_error
 from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.network.metadata import BrokerAddress, listed_brokers
 from ottla.client.network.negotiation import ExpectedBroker
 from ottla.client.network.retry import Backoff
 from ottla.client.runtime.threads import ip_addresses_of
@@ -76,7 +77,7 @@ async def open_connection(
                 if not tries_all:
                     break
         else:
-            connection.on_timeout = partial(note_failure, ip)
+            connection.on_failure = partial(note_failure, ip)
             return connection
     raise errors[0]
 
@@ -130,6 +131,15 @@ async def _check_cluster(connection: Connection, cluster_id: str) -> None:
     found = (await connection.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse)).cluster_id
     if found is not None and found != cluster_id:
         raise ConnectionLost(connection.address, f"it leads to another cluster, {found}, not to {cluster_id}")
+
+
+async def fetch_brokers(connection: Connection, timeout_ms: int | None = None) -> dict[int, BrokerAddress]:
+    """Return the brokers that this one lists. Raises `KafkaError`, also if it lists none."""
+    response = await connection.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse, timeout_ms)
+    raise_error(response.error_code)
+    if not response.brokers:
+        raise ConnectionLost(connection.address, "its metadata lists no broker")
+    return listed_brokers(response)
 
 
 class Dialer:

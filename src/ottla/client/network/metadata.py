@@ -77,6 +77,10 @@ def _parse_address(text: str) -> tuple[str, int]:
     return host, int(port)
 
 
+def listed_brokers(response: MetadataResponse) -> dict[int, BrokerAddress]:
+    return {row.node_id: BrokerAddress(row.node_id, row.host, row.port, row.rack) for row in response.brokers}
+
+
 def topic_info(row: MetadataResponseTopic) -> TopicInfo:
     """Convert a topic of a Metadata response, sorting its partitions."""
     partitions = tuple(

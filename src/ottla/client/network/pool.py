@@ -6,23 +6,27 @@ address leads to a different cluster, that broker counts as unreachable.
 
 Connections are opened by tasks that callers share. A caller that gives up leaves the attempt running, so that it still
 finds out which address is silent. Nothing here retries or limits the time of a call.
+
+A broker that has vanished fails no request before its timeout. `silent_brokers.py` finds that out sooner.
 """
 
 import asyncio
 import math
 import random
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.client.network.cluster_settings import ClusterSettings
-from ottla.client.network.connection import Connection
+from ottla.client.network.connection import SILENT_SECONDS, Connection
 from ottla.client.network.connection_settings import ConnectionSettings
-from ottla.client.network.dialer import Dialer
+from ottla.client.network.dialer import Dialer, fetch_brokers
 from ottla.client.network.lifetime import Lifetime, mark_seen
 from ottla.client.network.metadata import BrokerAddress, parse_bootstrap
 from ottla.client.network.negotiation import ExpectedBroker
 from ottla.client.network.retry import REFUSED_LOGIN, Backoff
+from ottla.client.network.silent_brokers import CHANNEL, SilentBrokers
 from ottla.client.runtime.logs import client_logger
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, LeaderNotAvailable
@@ -30,6 +34,8 @@ from ottla.system.addresses import format_address
 
 METADATA_SOURCES: Final = 3
 """Repeated refreshes are spread over this many brokers, since one may have stale metadata."""
+UNKNOWN_NODE: Final = -1
+"""Stands for the broker behind a bootstrap address that no broker advertises, such as a load balancer's."""
 USE_BOOTSTRAP_ADVICE: Final = (
     "for a forwarded or remapped port, pass --use-bootstrap-address or set ClusterSettings.use_bootstrap_address"
 )
@@ -66,6 +72,10 @@ class ConnectionPool:
         self._warned: set[str] = set()
         """The badly advertised addresses that have been logged."""
         self._opening: dict[tuple[int, str], asyncio.Task[Connection]] = {}
+        self._dials: dict[tuple[int, str], asyncio.Timeout] = {}
+        """Interrupts each attempt to connect to a known broker."""
+        self._silent_dials: set[tuple[int, str]] = set()
+        self._silent_brokers = SilentBrokers(self)
         self._bootstrapping: asyncio.Task[Connection] | None = None
         backoff = Backoff(settings.reconnect_backoff_ms, settings.reconnect_backoff_max_ms)
         self._dialer = Dialer(settings.connection, backoff)
@@ -81,8 +91,10 @@ class ConnectionPool:
 
     def awaited_addresses(self) -> str:
         """Name the brokers that owe a response or a connection, or else the bootstrap address."""
-        awaited = {one.address for one in self._connections.values() if one.is_open and one.in_flight}
-        awaited |= {str(self.brokers[node_id]) for node_id, _ in self._opening if node_id in self.brokers}
+        connections = [one for (_, channel), one in self._connections.items() if channel != CHANNEL]
+        awaited = {one.address for one in connections if one.is_open and one.in_flight}
+        opening = [node_id for node_id, channel in self._opening if channel != CHANNEL]
+        awaited |= {str(self.brokers[node_id]) for node_id in opening if node_id in self.brokers}
         return ", ".join(sorted(awaited)) or self.entrance
 
     def throttled_until(self) -> float:
@@ -93,7 +105,7 @@ class ConnectionPool:
 
     async def close(self) -> None:
         """Close all connections, and give up opening others."""
-        tasks = [*self._opening.values(), *filter(None, [self._bootstrapping])]
+        tasks = [*self._opening.values(), *filter(None, [self._bootstrapping]), *self._silent_brokers.stop()]
         self._bootstrapping = None
         for task in tasks:
             task.cancel()
@@ -133,16 +145,38 @@ class ConnectionPool:
         if broker is None:
             raise LeaderNotAvailable(f"broker {node_id} is not in the cluster's metadata")
         cluster_id = self.cluster_id
-        connection = await self._dial(broker)
-        # A metadata refresh during the dial may have moved the broker. `update_brokers` could not close this connection
-        # then, so it would stay in the pool and lead to the old address.
+        connection = await self._dial_while_listed(key, broker)
+        # A metadata refresh may have moved the broker just as the dial ended. `update_brokers` could not close this
+        # connection then, so it would stay in the pool and lead to the old address.
         now_at = self.brokers.get(node_id)
         if now_at is None or (now_at.host, now_at.port, self.cluster_id) != (broker.host, broker.port, cluster_id):
             connection.abandon()
-            raise ConnectionLost(str(broker), f"broker {node_id} changed its address")
+            raise ConnectionLost(str(broker), _unlisted(node_id))
         connection.on_lost = lambda lost: self._forget(key, lost)
+        connection.on_silent = self._silent_brokers.watch
         self._connections[key] = connection
         return connection
+
+    async def _dial_while_listed(self, key: tuple[int, str], broker: BrokerAddress) -> Connection:
+        """Like `_dial`, but `update_brokers` ends the attempt if the broker leaves, as its host may be gone."""
+        loop = asyncio.get_running_loop()
+        began_at = loop.time()
+        timer = loop.call_at(began_at + SILENT_SECONDS, self._note_silent_dial, key)
+        try:
+            async with asyncio.timeout(None) as self._dials[key]:
+                return await self._dial(broker)
+        except TimeoutError:
+            if not self._dials[key].expired():
+                raise
+            raise ConnectionLost(str(broker), _unlisted(broker.node_id), loop.time() - began_at) from None
+        finally:
+            timer.cancel()
+            self._dials.pop(key, None)
+            self._silent_dials.discard(key)
+
+    def _note_silent_dial(self, key: tuple[int, str]) -> None:
+        self._silent_dials.add(key)
+        self._silent_brokers.watch()
 
     async def _dial(self, broker: BrokerAddress) -> Connection:
         identity = (
@@ -199,6 +233,48 @@ class ConnectionPool:
             if other is not None and other.responded_at <= lost.silent_since:
                 other.abandon()
 
+    def note_failure(self, connection: Connection) -> None:
+        """Try this connection's address last from now on."""
+        connection.on_failure()
+        self._dialer.note_failure(connection.address)
+
+    # ---- silent brokers
+
+    def silent_nodes(self) -> set[int]:
+        """Return the brokers for whose response or connection the client has waited for some seconds."""
+        keys = [*self._silent_dials, *(key for key, one in self._connections.items() if one.is_silent)]
+        nodes = {node_id for node_id, channel in keys if channel != CHANNEL}
+        if self._bootstrap_connection is not None and self._bootstrap_connection.is_silent:
+            nodes.add(self._node_at(self._bootstrap_connection.address))
+        return nodes
+
+    def give_up_on_unlisted(self, listed: Mapping[int, BrokerAddress]) -> None:
+        """If another broker's list lacks a silent broker, end the requests to that broker, and adopt the list."""
+        silent = self.silent_nodes()
+        suspects = self.brokers.keys() if UNKNOWN_NODE in silent else self.brokers.keys() & silent
+        gone = {node_id for node_id in suspects if not _is_listed(self.brokers[node_id], listed)}
+        if not gone:
+            return
+        for (node_id, _), connection in list(self._connections.items()):
+            if node_id in gone:
+                connection.give_up(_unlisted(node_id))
+        if self._bootstrap_connection is not None and self._may_lead_to(self._bootstrap_connection, gone):
+            self._bootstrap_connection.give_up(_unlisted(min(gone)))
+        self.update_brokers(listed)
+
+    def _node_at(self, address: str) -> int:
+        return next((node_id for node_id, broker in self.brokers.items() if str(broker) == address), UNKNOWN_NODE)
+
+    def _may_lead_to(self, bootstrap: Connection, gone: set[int]) -> bool:
+        """Return whether to close the bootstrap connection, because these brokers have left.
+
+        If its broker is unknown, a request that may still get its response is spared.
+        """
+        node_id = self._node_at(bootstrap.address)
+        if node_id == UNKNOWN_NODE:
+            return bootstrap.is_silent or not bootstrap.in_flight
+        return node_id in gone
+
     # ---- any broker
 
     def _general_connections(self) -> list[Connection]:
@@ -240,9 +316,17 @@ class ConnectionPool:
         return connection
 
     async def _connect_to_bootstrap(self, failures: dict[str, str]) -> Connection:
-        """Connect to a bootstrap address, trying those that have failed last. A refused login is raised unchanged."""
+        """Connect to a bootstrap address, trying those that have failed last. A refused login is raised unchanged.
+
+        One of several addresses must also give metadata: a cluster's broker that has lost its database still accepts
+        connections. If no address does, all may share a passing outage. The caller then gets a connection to one of
+        those that were reached, and retries within its own limits.
+        """
         refusal: KafkaError | None = None
-        for host, port in sorted(self._bootstrap, key=lambda address: self._dialer.rank(format_address(*address))):
+        ranked = sorted(self._bootstrap, key=lambda address: self._dialer.rank(format_address(*address)))
+        attempts = deque((host, port, len(ranked) > 1) for host, port in ranked)
+        while attempts:
+            host, port, needs_metadata = attempts.popleft()
             try:
                 connection = await self._dialer.connect(host, port, tries_all=True)
             except ConnectionLost as error:
@@ -252,11 +336,28 @@ class ConnectionPool:
             except KafkaError as error:
                 failures[format_address(host, port)] = str(error)
             else:
+                if needs_metadata and not await self._gives_metadata(connection):
+                    attempts.append((host, port, False))
+                    continue
                 self._bootstrap_connection, self._entrance = connection, (host, port)
                 connection.on_lost = self._avoid_if_silent
+                connection.on_silent = self._silent_brokers.watch
                 self._brokers_check_identity = connection.checks_identity
                 return connection
         raise refusal or ClusterUnreachable(failures)
+
+    async def _gives_metadata(self, connection: Connection) -> bool:
+        """Return whether a new connection is of use. Otherwise it is closed."""
+        try:
+            await fetch_brokers(connection, self._settings.connection.connect_timeout_ms)
+        except KafkaError:
+            self.note_failure(connection)
+            await connection.close()
+            return False
+        except BaseException:
+            connection.abandon()
+            raise
+        return True
 
     # ---- changes of the cluster
 
@@ -267,11 +368,16 @@ class ConnectionPool:
 
     def update_brokers(self, brokers: Mapping[int, BrokerAddress]) -> None:
         """Replace the known brokers, and close the connections to those that have left or moved."""
-        for (node_id, channel), connection in list(self._connections.items()):
-            old, new = self.brokers.get(node_id), brokers.get(node_id)
-            if new is None or (old is not None and (old.host, old.port) != (new.host, new.port)):
-                del self._connections[node_id, channel]
-                connection.abandon()
+        gone = {node_id for node_id, broker in self.brokers.items() if not _is_listed(broker, brokers)}
+        for key in [key for key in self._connections if key[0] in gone]:
+            self._connections.pop(key).abandon()
+        for (node_id, _), interruption in self._dials.items():
+            if node_id in gone and not interruption.expired():
+                interruption.reschedule(0)
+        bootstrap = self._bootstrap_connection
+        has_others = len(gone) < len(self.brokers)  # otherwise only the bootstrap connection tells where they are
+        if gone and has_others and bootstrap is not None and self._may_lead_to(bootstrap, gone):
+            self.drop_bootstrap_connection()
         self.brokers = dict(brokers)
 
     def connect_to_another_broker(self) -> None:
@@ -280,6 +386,15 @@ class ConnectionPool:
         connected_count = len(self.brokers) - len(others)
         if len(self.brokers) > 1 and others and connected_count < METADATA_SOURCES:
             self._open_soon((random.choice(others), ""))
+
+
+def _is_listed(broker: BrokerAddress, listed: Mapping[int, BrokerAddress]) -> bool:
+    found = listed.get(broker.node_id)
+    return found is not None and (found.host, found.port) == (broker.host, broker.port)
+
+
+def _unlisted(node_id: int) -> str:
+    return f"broker {node_id} has left the cluster or changed its address"
 
 
 def _check_security(addresses: Iterable[str], settings: ConnectionSettings) -> None:
