@@ -6,13 +6,15 @@ from contextlib import closing
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from tests.cluster.recommended import recommended_settings
+
 TOPIC = "numbers"
 NUMBERED_PARTITIONS = 6
 BURST = 1000
 """Records per partition, three times a second: enough to need the store as well as the database."""
 WAIT_SECONDS = 90
 PROCESSES = multiprocessing.get_context("spawn")
-CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 500}
+CLIENT = {"log_level": 0, **recommended_settings("librdkafka")}
 
 
 class Numbers:

@@ -48,7 +48,7 @@ def test_kafka_streams_is_exactly_once_through_a_failover_and_a_handover(cluster
     monkeypatch.setattr(exactly_once, "NAMES", ("streams",))
     monkeypatch.setattr(exactly_once, "PARTITIONS", 3)
     with ExitStack() as cleanup:
-        pipelines = exactly_once.Pipelines(cluster.addresses, tmp_path, cleanup)
+        pipelines = exactly_once.Pipelines(cluster.addresses, tmp_path, cleanup, client_settings={})
         for fault in (lambda: None, cluster.kill, cluster.nodes[0].stop):
             pipelines.feed(200)
             fault()

@@ -1,58 +1,86 @@
-"""Measure how long clients pause when a broker's host vanishes: `python -m tests.cluster.hosts.pauses`.
+"""Measure how long clients pause when a broker is killed or its host vanishes, and when that broker returns.
 
-A host vanishes four times, and twice it is the host of the groups' coordinator. Takes ten minutes, and needs root.
-This measures the timeouts of real clients, so it has to wait in real time.
+python -m tests.cluster.hosts.pauses [--faults crash vanish] [--trials 3]
+
+The trials of a fault hit the three brokers in turn, and so each coordinator. A trial takes up to three minutes, because
+it measures the timeouts of real clients. It needs root, and exits with 1 if a pause exceeds its target.
 """
 
+import argparse
+import math
+import os
 import re
 import signal
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from functools import partial
-from itertools import pairwise
+from itertools import cycle, islice, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.cluster.hosts.faults import FAULTS
 from tests.cluster.hosts.network import BROKERS
 from tests.cluster.hosts.programs import PARTITIONS
 from tests.cluster.hosts.runs import RECOVERY_SECONDS, say
 from tests.cluster.hosts.site import bootstrap, running_site
+from tests.cluster.recommended import recommended_settings
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
 from tests.support.polling import wait_until
 
-RECOMMENDED = {
-    "confluent": "socket.timeout.ms=10000 topic.metadata.refresh.interval.ms=3000",
-    "java": "request.timeout.ms=10000 metadata.max.age.ms=3000",
-    "ottla": "request.timeout.ms=10000 metadata.max.age.ms=3000",
+VARIANTS = {
+    ("confluent", "default"): {},
+    ("confluent", "recommended"): recommended_settings("librdkafka"),
+    ("java", "default"): {},
+    ("java", "recommended"): recommended_settings("Java"),
+    ("ottla", "default"): {},
 }
-"""The settings of docs/cluster/clients.md."""
-VANISHED_SECONDS = 120
-"""Longer than any client's pause, so that each client has to recover without the lost host."""
+MIN_FAULT_SECONDS = 30
+"""Long enough for the clients' reconnect backoff to reach its maximum."""
+MAX_FAULT_SECONDS = 120
+"""Until then a fault lasts, so that each client has to recover without the lost broker."""
 STEADY_SECONDS = 15
-"""For this long, all clients must have worked before the next host vanishes."""
+"""For this long, all clients must have worked before the next fault."""
+COORDINATORS = {"__consumer_offsets": "groups", "__transaction_state": "transactions"}
 
 
 class Client(NamedTuple):
     library: str
-    name: str
-    topic: str
-    settings: str
+    variant: str
+    kind: str
+    own_settings: str
+
+    @property
+    def name(self):
+        return f"{self.library}-{self.variant}-{self.kind}"
+
+    @property
+    def topic(self):
+        return FEEDER.name if self.kind.endswith("group") else self.name
+
+    @property
+    def argument(self):
+        shared = (f"{name}={value}" for name, value in VARIANTS[self.library, self.variant].items())
+        return " ".join((self.name, self.topic, self.own_settings.format(name=self.name), *shared))
+
+    def target_seconds(self, fault):
+        if fault == "crash":
+            return 5
+        if fault == "vanish" and self.library == "ottla":
+            return 6
+        return 7 if fault == "vanish" and self.variant == "recommended" else math.inf
 
 
-FEEDER = Client(
-    "ottla", "feeder", "feed", "request.timeout.ms=2000 socket.connection.setup.timeout.ms=1000 metadata.max.age.ms=500"
-)
-"""Writes the records that the consumers read. It finds a new leader at once, so its pause is the brokers' own."""
-
-
-def clients_of(library, variant, settings):
-    """Yield an idempotent producer, and a consumer for each group protocol."""
-    name = f"{library}-{variant}-producer"
-    yield Client(library, name, name, f"enable.idempotence=true {settings}")
-    for protocol in ("classic", "consumer"):
-        name = f"{library}-{variant}-{protocol}-group"
-        yield Client(library, name, FEEDER.topic, f"group.id={name} group.protocol={protocol} {settings}")
+KINDS = {
+    "producer": "enable.idempotence=true",
+    "classic-group": "group.id={name} group.protocol=classic",
+    "consumer-group": "group.id={name} group.protocol=consumer",
+    "transactions": "transactional.id={name}",
+}
+CLIENTS = [Client(*variant, *kind) for variant in VARIANTS for kind in KINDS.items()]
+FEEDER = Client("ottla", "default", "producer", KINDS["producer"])
+"""All consumers read this producer's topic, so none of them pauses for less time than it does."""
 
 
 def command(library, arguments):
@@ -76,62 +104,82 @@ def longest_pause(site, client, start, end):
     return max(later - earlier for timeline in timelines for earlier, later in pairwise(timeline))
 
 
+def stuck_clients(site, seconds):
+    """Return the clients that have not made progress on all partitions within the last `seconds`."""
+    since = time.time() - seconds
+    return [one.name for one in CLIENTS if any(max(times, default=0) < since for times in progress_times(site, one))]
+
+
 async def leaders(admin, topic):
     return [f"b{partition.leader}" for partition in (await admin.describe_topic(topic)).partitions]
 
 
-def wait_until_steady(site, clients):
-    """Wait until every client has worked for a while, and every broker leads a partition of each topic."""
+def wait_until_steady(site):
+    """Wait until every broker leads a partition of each topic, and every client has then worked for a while."""
+
+    def is_balanced():
+        time.sleep(1)
+        topics = {client.topic for client in CLIENTS}
+        return all(set(site.administer(partial(leaders, topic=one))) == set(BROKERS) for one in topics)
 
     def is_steady():
         time.sleep(STEADY_SECONDS)
-        now = time.time()
-        is_working = all(longest_pause(site, client, now - STEADY_SECONDS, now) < 5 for client in clients)
-        topics = {client.topic for client in clients}
-        return is_working and all(set(site.administer(partial(leaders, topic=one))) == set(BROKERS) for one in topics)
+        return not stuck_clients(site, 3)
 
-    wait_until(is_steady, "steady clients", seconds=RECOVERY_SECONDS)
+    wait_until(is_balanced, "balanced leaders", seconds=RECOVERY_SECONDS)
+    wait_until(is_steady, lambda: f"progress of {stuck_clients(site, 3)}", seconds=RECOVERY_SECONDS)
 
 
-def start(site, clients):
+def start(site):
     async def create_topics(admin):
-        for topic in {client.topic for client in clients}:
+        for topic in {client.topic for client in CLIENTS}:
             await admin.create_topic(topic, partitions=PARTITIONS)
 
-    site.settings["offsets.topic.num.partitions"] = "1"  # so that all groups have the same coordinator
+    # So that a trial hits the coordinators of all clients, or of none.
+    site.settings |= {"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1"}
     site.start(*BROKERS)
     site.administer(create_topics)
-    for library in RECOMMENDED:
-        arguments = [f"{one.name} {one.topic} {one.settings}" for one in clients if one.library == library]
-        site.run("client", library, command(library, arguments))
+    for library in {client.library for client in CLIENTS}:
+        site.run("client", library, command(library, [one.argument for one in CLIENTS if one.library == library]))
+    wait_until_steady(site)
 
 
-def measure(site, clients, *, hits_coordinator):
-    """Let one host vanish, and print each client's pause."""
-    wait_until_steady(site, clients)
-    (coordinator,) = site.administer(partial(leaders, topic="__consumer_offsets"))
-    host = coordinator if hits_coordinator else min(set(BROKERS) - {coordinator})
-    say(f"{host} vanishes for {VANISHED_SECONDS} s, and the groups' coordinator is {coordinator}")
-    with site.network.cut([host]):
-        began_at = time.time()
-        time.sleep(VANISHED_SECONDS)
+def measure(site, fault, host):
+    """Return each client's pause in the fault, and at the broker's return."""
+    roles = [role for topic, role in COORDINATORS.items() if site.administer(partial(leaders, topic=topic)) == [host]]
+    say(f"{fault} at {host}, which coordinates {' and '.join(roles) or 'nothing'}; load {os.getloadavg()[0]:.1f}")
+    began_at = time.time()
+    with FAULTS[fault].begin(site, host):
+        time.sleep(MIN_FAULT_SECONDS)
+        while stuck_clients(site, 3) and time.time() < began_at + MAX_FAULT_SECONDS:
+            time.sleep(3)
         ended_at = time.time()
-    for client in clients:
-        say(f"{client.name} paused for {longest_pause(site, client, began_at, ended_at):.0f} s")
+    site.repair()
+    wait_until_steady(site)
+    spans = {fault: (began_at - 1, ended_at), f"return after {fault}": (ended_at, time.time())}
+    return {(event, one): longest_pause(site, one, *span) for event, span in spans.items() for one in CLIENTS}
 
 
 def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=["crash", "vanish"], metavar="FAULT")
+    parser.add_argument("--trials", type=int, default=len(BROKERS), help="for each fault")
+    arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the namespaces are removed
-    clients = [FEEDER]
-    for library, settings in RECOMMENDED.items():
-        clients += [*clients_of(library, "default", ""), *clients_of(library, "recommended", settings)]
-    folder = Path(tempfile.mkdtemp(prefix="ottla-hosts-"))
+    folder, pauses = Path(tempfile.mkdtemp(prefix="ottla-hosts-")), defaultdict(list)
     say(f"the logs are in {folder}")
     with running_site(folder) as site:
-        start(site, clients)
-        for hits_coordinator in (True, False, True, False):
-            measure(site, clients, hits_coordinator=hits_coordinator)
+        start(site)
+        for fault in arguments.faults:
+            for host in islice(cycle(BROKERS), arguments.trials):
+                for key, seconds in measure(site, fault, host).items():
+                    pauses[key].append(seconds)
+    missed = [key for key, trials in pauses.items() if max(trials) > key[1].target_seconds(key[0])]
+    for (event, client), trials in pauses.items():
+        verdict = f", above the target of {client.target_seconds(event)} s" if (event, client) in missed else ""
+        print(f"{event}: {client.name} paused for {' '.join(f'{one:.1f}' for one in trials)} s{verdict}")
+    return 1 if missed else 0
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -24,6 +24,7 @@ SETTINGS = (
     "transaction.state.log.num.partitions=4",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms=500",
 )
+QUICK_RECONNECT = {"reconnect.backoff.max.ms": 500}
 NAMES = ("java", "streams", "franz", "confluent", "aiokafka", "ottla", "quix")
 
 
@@ -58,8 +59,8 @@ class Application:
 
 
 class Pipelines:
-    def __init__(self, address, folder, cleanup):
-        common = {"bootstrap.servers": address, "log_level": 0, "reconnect.backoff.max.ms": 500}
+    def __init__(self, address, folder, cleanup, client_settings=QUICK_RECONNECT):
+        common = {"bootstrap.servers": address, "log_level": 0, **client_settings}
         admin = AdminClient(common)
         topics = [NewTopic(f"{name}-{end}", PARTITIONS, 1) for name in NAMES for end in ("in", "out")]
         for created in admin.create_topics(topics).values():

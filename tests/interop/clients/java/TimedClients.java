@@ -1,11 +1,16 @@
 // TimedClients ADDRESS CLIENT...: the Java form of tests/cluster/hosts/timed_clients.py.
+import org.apache.kafka.clients.consumer.ConsumerGroupMetadata;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.KafkaException;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
 final int PARTITIONS = 3;
+final int PAUSE_MS = 100;
 
 void main(String[] arguments) {
     for (String client : List.of(arguments).subList(1, arguments.length)) {
@@ -17,6 +22,8 @@ void main(String[] arguments) {
         }
         if (settings.containsKey("group.id")) {
             new Thread(() -> consume(name, topic, settings)).start();
+        } else if (settings.containsKey("transactional.id")) {
+            new Thread(() -> transact(name, topic, settings)).start();
         } else {
             new Thread(() -> produce(name, topic, settings)).start();
         }
@@ -31,10 +38,40 @@ void produce(String name, String topic, Map<String, Object> settings) {
                     report(name, metadata.partition(), metadata.offset());
                 }
             });
-            Thread.sleep(300);
+            Thread.sleep(PAUSE_MS);
         }
     } catch (InterruptedException _) {
         Thread.currentThread().interrupt();
+    }
+}
+
+void transact(String name, String topic, Map<String, Object> settings) {
+    var reading = Map.of("bootstrap.servers", settings.get("bootstrap.servers"), "group.id", name);
+    ConsumerGroupMetadata group;
+    try (var consumer = new KafkaConsumer<>(reading, new StringDeserializer(), new StringDeserializer())) {
+        group = consumer.groupMetadata();
+    }
+    for (long number = 0; ; ) {
+        try (var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer())) {
+            producer.initTransactions();
+            for (; ; number++) {
+                producer.beginTransaction();
+                for (int partition = 0; partition < PARTITIONS; partition++) {
+                    producer.send(new ProducerRecord<>(topic, partition, null, name));
+                }
+                producer.sendOffsetsToTransaction(Map.of(new TopicPartition(topic, 0), new OffsetAndMetadata(number)), group);
+                producer.commitTransaction();
+                for (int partition = 0; partition < PARTITIONS; partition++) {
+                    report(name, partition, number);
+                }
+                Thread.sleep(PARTITIONS * PAUSE_MS);
+            }
+        } catch (KafkaException error) {
+            IO.println(name + " starts again after " + error);
+        } catch (InterruptedException _) {
+            Thread.currentThread().interrupt();
+            return;
+        }
     }
 }
 
