@@ -1,6 +1,6 @@
 """The traffic between idle brokers and their database, which is also the store.
 
-python -m benchmarks.cluster.idle [--brokers 3] [--seconds 120] [--source DIRECTORY]
+python -m benchmarks.cluster.idle [--brokers 3] [--seconds 120] [--lease-ms 10000] [--source DIRECTORY]
 
 It reads the kernel's counters of the brokers' connections with `ss`, so it needs Linux. The connections have no TLS.
 Choose whole minutes, because some requests are sent once a minute.
@@ -46,14 +46,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--brokers", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=120)
+    parser.add_argument("--lease-ms", type=int)
     parser.add_argument("--source", help="a directory with another release's package")
     arguments = parser.parse_args()
     with TemporaryDirectory() as folder, Postgres() as postgres:
-        settings = {
-            "ottla.cluster.database": postgres.create_database(),
-            "ottla.cluster.store": "database",
-            "ottla.cluster.lease.ms": "10000",
-        }
+        settings = {"ottla.cluster.database": postgres.create_database(), "ottla.cluster.store": "database"}
+        if arguments.lease_ms is not None:
+            settings["ottla.cluster.lease.ms"] = str(arguments.lease_ms)
         cluster = Cluster(Path(folder), settings, node_ids=range(1, arguments.brokers + 1))
         for node in cluster.nodes:
             node.source = arguments.source

@@ -53,7 +53,7 @@ def targets(ours: Figures) -> str:
         ("GETs for tail reads", ours["tail_gets"], 0),
         ("Commits/s, 1,000 ÷ 10 partitions", ours["commits_1000"] / ours["commits_10"], 1),
         ("Handover, s", ours["handover"], 2),
-        ("Failover, s", ours["failover"], 15),
+        ("Failover, s", ours["failover"], 5),
         ("Memory, MB", ours["memory"], 400),
     ):
         rows.append((name, f"≤ {limit}", f"{value:.3g}", _verdict(value, limit)))

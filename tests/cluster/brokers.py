@@ -2,12 +2,19 @@
 
 import shutil
 import signal
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
+from ottla.cluster.limits import DEFAULT_LEASE_SECONDS
 from tests.interop.brokers import OttlaBroker
 from tests.support.ports import free_ports
 
-LEASE_SECONDS = 3
+LEASE_SECONDS = DEFAULT_LEASE_SECONDS
+LONG_LEASE = {"ottla.cluster.lease.ms": "10000"}
+"""For tests without a failover whose requests are not retried. The default lease can lapse in a pause of 2 s."""
+WITH_QUICK_CHECKS = """import runpy, ottla.cluster.limits as limits
+limits.ROUND_SECONDS = 0.75
+runpy.run_module("ottla.cli.main", run_name="__main__", alter_sys=True)"""
 
 
 class Node(OttlaBroker):
@@ -18,8 +25,12 @@ class Node(OttlaBroker):
         self.address = f"127.0.0.1:{port}"
         self.source = None
         """A directory with another release's package, which runs instead of the installed one."""
+        self.has_quick_checks = False
+        """Shortens probes, reports and absences, which no setting does without shortening the lease."""
 
     def command(self):
+        if self.has_quick_checks:
+            return [sys.executable, "-c", WITH_QUICK_CHECKS, *super().command()[1:]]
         return ["env", f"PYTHONPATH={self.source}", *super().command()] if self.source else super().command()
 
     def kill(self):
@@ -37,8 +48,7 @@ class Cluster:
     """Three brokers with the interface of one interop broker. Leaving the block fails if any logged a traceback."""
 
     def __init__(self, folder, services, *settings, node_ids=(1, 2, 3), settings_of=lambda node_id: ()):
-        shared = {"ottla.cluster.lease.ms": LEASE_SECONDS * 1000, **services}
-        settings = (*(f"{name}={value}" for name, value in shared.items()), *settings)
+        settings = (*(f"{name}={value}" for name, value in services.items()), *settings)
         self.nodes = [
             Node(folder / str(node_id), port, f"node.id={node_id}", *settings, *settings_of(node_id))
             for node_id, port in zip(node_ids, free_ports(len(node_ids)), strict=True)

@@ -43,7 +43,14 @@ QUICK_FAULTS = (
     "expire_credentials",
     "break_cache",
 )
-ALL_FAULTS = (*QUICK_FAULTS, "silence_connections", "empty_object", "cut_wal_row", "restore_drill")
+ALL_FAULTS = (
+    *QUICK_FAULTS,
+    "silence_connections",
+    "delete_cached_files",
+    "empty_object",
+    "cut_wal_row",
+    "restore_drill",
+)
 DATABASE_FAULTS = ("kill", "restart_database", "promote_standby")
 """The quick selection for a cluster whose objects are in the database."""
 ALL_DATABASE_FAULTS = tuple(
@@ -71,7 +78,10 @@ class Chaos:
             DATABASE: database_url.replace(f"127.0.0.1:{self._primary.port}", hosts),
             STORE: seaweedfs.create_store() if seaweedfs else "database",
         }
-        self.cluster = self._enter(Cluster(folder, self._services, *SETTINGS, settings_of=self._own_store))
+        self.cluster = Cluster(folder, self._services, *SETTINGS, settings_of=self._own_store)
+        for node in self.cluster.nodes:
+            node.has_quick_checks = True  # or a broker with several faults would stay out for minutes
+        self._enter(self.cluster)
         self._schedule, self.connections = [], []
         self.wire = self.connect()
 
@@ -168,6 +178,10 @@ class Chaos:
         wait_until(replace_with_file)
         self._wait_until_given_up(index)
         cache.unlink()
+
+    def delete_cached_files(self):
+        for path in self.rng.choice(self.cluster.nodes).data.rglob("*.log"):
+            path.unlink(missing_ok=True)
 
     def empty_object(self):
         """The newest WAL object is empty while its partitions move, and is then put back."""

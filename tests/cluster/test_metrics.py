@@ -4,6 +4,7 @@ import os
 import time
 
 from ottla.client import Admin, OffsetAndMetadata, Producer, TopicPartition
+from tests.cluster.brokers import LONG_LEASE
 from tests.metrics.harness import Samples, monitored
 from tests.security.support import asynchronous
 
@@ -12,7 +13,7 @@ from tests.security.support import asynchronous
 async def test_each_series_is_reported_once_and_lag_covers_remote_partitions(tmp_path, cluster_settings, monkeypatch):
     for limit in ("lag.LOOKUP_SECONDS", "remote_logs.TIMEOUT_SECONDS"):  # a scrape omits what takes longer
         monkeypatch.setattr(f"ottla.metrics.{limit}", 60)
-    settings = {**cluster_settings, "offsets.topic.num.partitions": "1"}
+    settings = {**cluster_settings, **LONG_LEASE, "offsets.topic.num.partitions": "1"}
     async with (
         monitored(tmp_path / "1", settings) as first,
         monitored(tmp_path / "2", {**settings, "node.id": "2"}) as second,
@@ -40,7 +41,8 @@ async def test_each_series_is_reported_once_and_lag_covers_remote_partitions(tmp
 
 @asynchronous
 async def test_a_cap_is_reported_with_its_usage(tmp_path, cluster_settings, database_store):
-    async with monitored(tmp_path, {**cluster_settings, "ottla.cluster.max.total.bytes": "5000000"}) as server:
+    settings = {**cluster_settings, **LONG_LEASE, "ottla.cluster.max.total.bytes": "5000000"}
+    async with monitored(tmp_path, settings) as server:
         async with Admin(server.address) as admin, Producer(server.address) as producer:
             await admin.create_topic("orders")
             await producer.send_and_wait("orders", os.urandom(1000))

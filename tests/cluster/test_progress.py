@@ -4,10 +4,12 @@ import asyncio
 import sys
 from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import uvloop
 
+from ottla.cluster.database import progress
 from ottla.cluster.database.sessions import Database
 from ottla.cluster.errors import DatabaseError
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
@@ -45,6 +47,22 @@ def test_slow_statements_and_transfers_outlast_the_limit_but_a_silent_connection
         *results, error = asyncio.run(scenario())
     assert results == [True, size_bytes, "x" * size_bytes]
     assert isinstance(error, DatabaseError) and f"no response within {LIMIT_SECONDS} s" in str(error)
+
+
+@pytest.mark.parametrize(("received_bytes", "timeouts"), [(100, []), (0, [2])])
+def test_a_response_that_arrives_while_the_process_pauses_is_progress(monkeypatch, received_bytes, timeouts):
+    world, timed_out_at = SimpleNamespace(now=0, traffic=progress.Traffic()), []
+    monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: world.now))
+    monkeypatch.setattr(progress, "read_traffic", lambda connection: world.traffic)
+
+    async def scenario():
+        watch = progress.Progress(None, 1.5, 30, lambda seconds: None, lambda: timed_out_at.append(world.now))
+        world.now, world.traffic = 2, progress.Traffic(received_bytes=received_bytes)
+        watch._check()
+        watch.stop()
+
+    asyncio.run(scenario())
+    assert timed_out_at == timeouts
 
 
 @pytest.mark.parametrize("run_loop", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])

@@ -11,7 +11,7 @@ from ottla.cluster.database.migrations import MIGRATIONS
 from ottla.cluster.services import open_services
 from ottla.cluster.tools.check import check_cluster
 from ottla.cluster.tools.store_move import move_store
-from tests.cluster.brokers import Cluster
+from tests.cluster.brokers import LONG_LEASE, Cluster
 from tests.cluster.numbers import NUMBERED_PARTITIONS, TOPIC, Numbers, spawn
 from tests.released.history import LATEST, RELEASES, MissingHistory, extract, facts_of, oldest_and_latest
 from tests.released.snapshot import SETTINGS, contents, unpack, without_new_fields
@@ -56,14 +56,14 @@ def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_pa
     restore(tmp_path / "cluster.sql", database_url)
     recorded, store_url = facts_of(release)["stored"]["cluster"], (tmp_path / "store").as_uri()
     services = {"ottla.cluster.database": database_url, "ottla.cluster.store": store_url}
-    with serve_with_http(tmp_path / "cache", settings=SETTINGS | COLLECT_AT_ONCE | services) as broker:
+    with serve_with_http(tmp_path / "cache", settings=SETTINGS | LONG_LEASE | COLLECT_AT_ONCE | services) as broker:
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
     assert applied_migrations(postgres, database_url) == set(MIGRATIONS)
     assert findings(database_url, store_url) == []
 
     move_objects(database_url, store_url, "database")
     services["ottla.cluster.store"] = "database"
-    with serve_with_http(tmp_path / "cache", settings=SETTINGS | COLLECT_AT_ONCE | services) as broker:
+    with serve_with_http(tmp_path / "cache", settings=SETTINGS | LONG_LEASE | COLLECT_AT_ONCE | services) as broker:
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
 
 
@@ -73,7 +73,7 @@ def test_a_released_cluster_with_its_objects_in_the_database_opens_intact(releas
     restore(tmp_path / "database.sql", database_url)
     recorded = facts_of(release)["stored"]["database"]
     services = {"ottla.cluster.database": database_url, "ottla.cluster.store": "database"}
-    with serve_with_http(tmp_path / "cache", settings=SETTINGS | COLLECT_AT_ONCE | services) as broker:
+    with serve_with_http(tmp_path / "cache", settings=SETTINGS | LONG_LEASE | COLLECT_AT_ONCE | services) as broker:
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
     assert findings(database_url, "database") == []
 

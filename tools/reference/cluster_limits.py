@@ -7,16 +7,16 @@ from itertools import pairwise
 
 from ottla.cluster.limits import Limits
 
-LEASES_MS = (10_000, 30_000, 3000)
+LEASES_MS = (3000, 10_000, 30_000)
 HEAD = """\
 # A cluster's time limits
 
 This page is generated from `src/ottla/cluster/limits.py` by `make docs`.
 
-All of these follow from `ottla.cluster.lease.ms`, and are given in seconds. [Operating a
+These limits are given in seconds, for three values of `ottla.cluster.lease.ms`. [Operating a
 cluster](../cluster/operations.md#failures) describes the failures in which they apply.
 
-| Limit | Default lease | Lease of 30 s | Lease of 3 s | Meaning |
+| Limit | Default lease | Lease of 10 s | Lease of 30 s | Meaning |
 |---|--:|--:|--:|---|
 """
 

@@ -1,15 +1,22 @@
-"""The time limits that decide how a broker responds to a slow or failing service. All follow from the lease.
+"""The time limits that decide how a broker responds to a slow or failing service. The lease sets most.
 
 They depend on each other: a query must time out soon enough for the lease to be renewed on a new connection, and a
 broker must tolerate a fault until a peer that shares it would have said so. `make docs` writes the manual's table from
 the docstrings below.
+
+The limits of the lease itself are fractions of it, and decide how long a dead broker's clients wait. The others say how
+slow a working service may be, so they are the same for all leases from the default of 3 s up to 10 s.
 """
 
 import math
 from dataclasses import dataclass, replace
 from typing import Final
 
-DEFAULT_LEASE_SECONDS: Final = 10.0
+DEFAULT_LEASE_SECONDS: Final = 3.0
+"""A shorter lease also shortens the rounds of probes and reports."""
+UNSTRETCHED_LEASE_SECONDS: Final = 10.0
+"""A longer lease lengthens the limits for the database, the store and peers in proportion."""
+ROUND_SECONDS: Final = 2.5
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -18,6 +25,8 @@ class Pace:
 
     metadata_poll_seconds: float = 0.1
     maintenance_tick_seconds: float = 0.5
+    lock_poll_seconds: float = 0.5
+    """How often a process that may be waiting for a lock looks for a stalled session that holds it."""
     collection_seconds: float = 60.0
     """The time between two collections of garbage."""
     short_delete_delay_ms: int = 5000
@@ -53,6 +62,11 @@ class Limits(Pace):
     was replaced, or tries to join, as often."""
     counting_seconds: float
     """For this long after its own renewal, a broker counts the silence of others."""
+    lease_query_seconds: float
+    """Without progress on renewing or watching leases. The connection is then replaced before the lease expires."""
+    grace_seconds: float
+    """After an outage of the database, a broker fences nobody for this long, because its peers may still be waiting for
+    a connection that will never open."""
 
     # Giving way and returning
     round_seconds: float
@@ -89,7 +103,7 @@ class Limits(Pace):
     ping_seconds: float
     """If the test of an unused connection takes longer, the connection is replaced."""
     query_seconds: float
-    """Without progress on leases, probes, reports and claims. The connection is then replaced."""
+    """Without progress on probes, reports and claims. The connection is then replaced."""
     statement_seconds: float
     """Without progress on a commit or most other statements. The statement is then repeated."""
     long_query_seconds: float
@@ -145,10 +159,12 @@ class Limits(Pace):
 
     @staticmethod
     def for_lease(lease_ms: int, *, stretch: float | None = None, round_seconds: float | None = None) -> Limits:
-        """Return a broker's limits. By default, the other arguments follow from `ottla.cluster.lease.ms` too."""
+        """Return a broker's limits for this `ottla.cluster.lease.ms`. Only tests pass the other arguments."""
         lease = lease_ms / 1000
-        stretch = stretch or max(lease / DEFAULT_LEASE_SECONDS, 1.0)
-        one_round = round_seconds or min(lease, DEFAULT_LEASE_SECONDS) / 4
+        stretch = stretch or max(lease / UNSTRETCHED_LEASE_SECONDS, 1.0)
+        one_round = round_seconds or ROUND_SECONDS * min(lease / DEFAULT_LEASE_SECONDS, 1.0)
+        connect, query = 5 * stretch, 3 * stretch
+        lease_query = min(query, lease / 2)
         return Limits(
             stretch=stretch,
             lease_seconds=lease,
@@ -156,6 +172,8 @@ class Limits(Pace):
             renewal_seconds=0.2 * lease,
             watch_seconds=min(0.05 * lease, 1.0),
             counting_seconds=0.3 * lease,
+            lease_query_seconds=lease_query,
+            grace_seconds=connect + lease_query,
             round_seconds=one_round,
             quiet_probe_seconds=24 * one_round,
             report_seconds=4 * one_round,
@@ -165,11 +183,11 @@ class Limits(Pace):
             entry_probe_seconds=60 * stretch,
             claim_seconds=20 * stretch,
             lookup_seconds=30 * stretch,
-            connect_seconds=5 * stretch,
+            connect_seconds=connect,
             next_host_seconds=1.0,
             idle_seconds=1.0,
             ping_seconds=2 * stretch,
-            query_seconds=3 * stretch,
+            query_seconds=query,
             statement_seconds=10 * stretch,
             long_query_seconds=60 * stretch,
             scan_seconds=600 * stretch,

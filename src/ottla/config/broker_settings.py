@@ -869,9 +869,9 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.cluster.inline.bytes.per.second", LONG, 67_108_864, at_least(0), MEDIUM, CLUSTER_WIDE,
             doc="The rate at which a cluster commits records in its database, which is faster than its store. Live "
                 "brokers share it equally. Allow database disk space for three minutes at this rate."),
-    Setting("ottla.cluster.lease.ms", INT, 10_000, at_least(500), MEDIUM, READ_ONLY,
+    Setting("ottla.cluster.lease.ms", INT, 3000, at_least(500), MEDIUM, READ_ONLY,
             doc="Milliseconds without a heartbeat after which the other brokers of a cluster take over this broker's "
-                "partitions. A value above the default lengthens the time limits for the database and the store in "
+                "partitions. A value above 10000 lengthens the time limits for the database and the store in "
                 "proportion."),
     Setting("ottla.cluster.max.total.bytes", LONG, -1, CapRange(), HIGH, CLUSTER_WIDE,
             doc="The size cap of a cluster: the bytes that the segments of all topics may take. Above it, the largest "

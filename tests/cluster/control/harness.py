@@ -67,7 +67,8 @@ class Nodes:
         }
         server = Server(BrokerConfig.from_properties(SETTINGS | self.services | own | (settings or {})))
         # These brokers have a long lease only to outlast a busy machine, so it must not stretch their other limits.
-        lease_ms, round_seconds = server.config.integer("ottla.cluster.lease.ms"), self.limits.get("round_seconds")
+        lease_ms = server.config.integer("ottla.cluster.lease.ms")
+        round_seconds = self.limits.get("round_seconds", 1 if lease_ms <= SHORT_LEASE_MS else None)
         limits = Limits.for_lease(lease_ms, stretch=1, round_seconds=round_seconds)
         server._engine.limits = replace(limits, **self.limits)
         await server.start()

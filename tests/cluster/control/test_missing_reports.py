@@ -30,10 +30,13 @@ MISSING = "broker 1 renews its lease but does not report"
         pytest.param(math.inf, 10, math.inf, (Finding.SILENT, 10), id="crashed"),
     ],
 )
-def test_a_report_is_awaited_for_ten_seconds_and_five_renewals(renewal_seconds, expires_at, reports_at, expected):
+@pytest.mark.parametrize("lease_ms", [3000, 10_000])
+def test_a_report_is_awaited_for_ten_seconds_and_five_renewals(
+    renewal_seconds, expires_at, reports_at, expected, lease_ms
+):
     def look(now):
         expiry = expires_at if now < reports_at else reports_at + 10
-        return Look(now // renewal_seconds, 10_000, expiry, expiry is not None and now < expiry)
+        return Look(now // renewal_seconds, lease_ms, expiry, expiry is not None and now < expiry)
 
     watch = ReportWatch(look(0), 0, min_seconds=10)
     assert next((found, now) for now in range(1, 100) if (found := watch.judge(look(now), now))) == expected

@@ -1,14 +1,17 @@
 """A copy of the database may use the store only in place of a stopped original."""
 
 import asyncio
+import itertools
 import json
 import shutil
 from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from ottla.cli.common.cluster_services import DATABASE, STORE
+from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.startup import rule_out_store_copy
 from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner
 from ottla.cluster.services import MARKER_KEY, open_services
@@ -69,6 +72,16 @@ async def test_a_physical_copy_with_the_latest_claim_waits_for_the_next_one(node
     monkeypatch.setattr("ottla.cluster.control.startup.find_silent_leases", claim_meanwhile)
     with pytest.raises(StartError, match="outdated copy"):
         await nodes.start(2, {DATABASE: url})
+
+
+@clustered
+async def test_a_copy_with_the_default_lease_outwaits_a_late_claim(nodes, monkeypatch):
+    await nodes.stop(await nodes.start(1))
+    await nodes.sql("update ottla.lease set fenced = false, timeout_ms = 3000")
+    seconds = itertools.count()
+    monkeypatch.setattr("ottla.cluster.control.leases.time", SimpleNamespace(monotonic=seconds.__next__))
+    assert await nodes.tool(lambda services: find_silent_leases(services.database.session()))
+    assert next(seconds) > 10
 
 
 @clustered

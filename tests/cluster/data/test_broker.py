@@ -12,6 +12,7 @@ from ottla.errors import KafkaStorageError, RequestTimedOut
 from ottla.model import EARLIEST_TIMESTAMP
 from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from ottla.server import Server, StartError
+from tests.cluster.brokers import LONG_LEASE
 from tests.cluster.data.harness import LARGE, TP
 from tests.cluster.proxy import Proxy
 from tests.support.polling import until
@@ -21,7 +22,7 @@ from tests.support.wire import broker_at
 @asynccontextmanager
 async def broker(directory, settings):
     own = {"listeners": "PLAINTEXT://127.0.0.1:0", "log.dirs": str(directory)}
-    server = Server(BrokerConfig.from_properties(own | settings))
+    server = Server(BrokerConfig.from_properties(own | LONG_LEASE | settings))
     await server.start()
     try:
         async with broker_at(server.address) as client:

@@ -9,7 +9,7 @@ class Point(NamedTuple):
     store: str = "database"
     brokers: int = 2
     seconds: float = 40
-    lease_ms: int = 10_000
+    lease_ms: int = 3000
     commit_seconds: float = 0
     stall_seconds: float = 0
     store_seconds: float = 0

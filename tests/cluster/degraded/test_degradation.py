@@ -7,7 +7,7 @@ from tests.cluster.degraded.runs import run_point
 
 SAMPLE = {
     "commit-4000ms": Point(commit_seconds=4, seconds=12),
-    "stall-6s-alone": Point(stall_seconds=6, seconds=6, lease_ms=3000, brokers=1),
+    "stall-6s-alone": Point(stall_seconds=6, seconds=6, brokers=1),
 }
 """The points that CI runs. They last just long enough for a lease to expire."""
 

@@ -56,7 +56,7 @@ def test_no_record_is_lost_in_a_switchover_or_a_crash(tmp_path, request):
         primary, _ = site.wait_for_primary()
         run(f"{create_database} -c 'alter user ottla connection limit {allowed_connections()}'")
         services = dict(line.split("=", 1) for line in site.here(properties).splitlines())
-        cluster = cleanup.enter_context(Cluster(tmp_path, services | {"ottla.cluster.lease.ms": 10_000}))
+        cluster = cleanup.enter_context(Cluster(tmp_path, services))
         with sync.Admin(cluster.addresses) as admin:
             admin.create_topic(TOPIC, partitions=NUMBERED_PARTITIONS)
         numbers = Numbers()

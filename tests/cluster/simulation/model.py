@@ -38,10 +38,12 @@ class Absence(NamedTuple):
 
 class Broker:
     def __init__(self, world, node, has_uploads):
-        self.world, self.node, self.limits = world, node, world.limits
-        self.fitness, self.silence = Fitness(world.limits), Silence(world.limits)
-        self.serving, self.schedule = Serving(world.limits), ProbeSchedule(world.limits)
+        self.world, self.node, self.limits = world, node, world.limits[node]
+        self.fitness, self.silence = Fitness(self.limits), Silence(self.limits)
+        self.serving, self.schedule = Serving(self.limits), ProbeSchedule(self.limits)
         self.lease, self.confirmed_commits, self.has_trouble = None, 0, False
+        self.is_connected = True
+        """Whether the lease has a connection. A failed query closes it."""
         self.upload_failure, self.discarded_at, self.owes_upload = None, -math.inf, False
         self.join()
         self.tasks = [
@@ -65,6 +67,20 @@ class Broker:
 
     def query(self):
         return self.request("database", self.limits.query_seconds)
+
+    def lease_query(self):
+        """Connecting has a longer limit than the query. A slow database accepts connections promptly."""
+        world = self.world
+        is_hanging = any(
+            (one.service, one.mode) == ("database", "hang") and one.is_active(self.node, world.now)
+            for one in world.faults
+        )
+        seconds = self.limits.connect_seconds if is_hanging and not self.is_connected else None
+        failure = yield from self.request("database", seconds or self.limits.lease_query_seconds)
+        self.is_connected = failure is None
+        if failure:
+            self.silence.note_outage()
+        return failure
 
     def note(self, check, failure):
         if failure is None:
@@ -93,11 +109,9 @@ class Broker:
             if (lease := self.lease) is None:
                 continue
             asked = self.moment()
-            if (yield from self.query()):
-                self.silence.note_outage()
-            elif lease != self.lease:
+            if (yield from self.lease_query()) or lease != self.lease:
                 continue
-            elif lease not in world.beats:
+            if lease not in world.beats:
                 self.end_lease("fenced")
             else:
                 if self.serving.note_look(world.beats[lease].number, asked, self.moment()):
@@ -110,7 +124,7 @@ class Broker:
 
     def renew(self, lease):
         world, sent_at = self.world, self.world.now
-        if (yield from self.query()) or not world.renew(lease):
+        if (yield from self.lease_query()) or not world.renew(lease):
             return
         beat, working_at = world.beats[lease].number, world.rng.choice([-math.inf, world.now])
         yield RESPONSE_SECONDS
@@ -247,7 +261,7 @@ class World:
     """`leaders` has the node id of each partition's leader, and `absences` all leases that have ended."""
 
     def __init__(self, rng, limits, faults, uploaders, broker_type=Broker):
-        """`uploaders` says for each broker whether its producers' records go to the store."""
+        """For each broker, `limits` has its limits, and `uploaders` says whether its records go to the store."""
         self.rng, self.limits, self.faults, self.now = rng, limits, faults, 0.0
         self.beats, self.owners, self.reports = {}, {}, {}
         self.leaders, self.absences = [None] * PARTITIONS, []
@@ -255,7 +269,7 @@ class World:
         self.brokers = [broker_type(self, node, has_uploads) for node, has_uploads in enumerate(uploaders)]
         self._stalls = [fault for fault in faults if fault.service == "process"]
         self._due = [
-            (rng.uniform(0, limits.round_seconds), next(self._numbers), broker.node, task)
+            (rng.uniform(0, broker.limits.renewal_seconds), next(self._numbers), broker.node, task)
             for broker in self.brokers
             for task in broker.tasks
         ]
@@ -278,7 +292,7 @@ class World:
     def grant_lease(self, broker):
         self.beats.pop(self.lease_of(broker), None)
         lease = next(self._numbers)
-        self.beats[lease], self.owners[lease] = Beat(lease, 0, round(self.limits.lease_seconds * 1000)), broker
+        self.beats[lease], self.owners[lease] = Beat(lease, 0, round(broker.limits.lease_seconds * 1000)), broker
         self.absences = [
             one._replace(ended_at=min(one.ended_at, self.now)) if one.node == broker.node else one
             for one in self.absences

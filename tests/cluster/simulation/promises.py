@@ -4,9 +4,11 @@ import operator
 from random import Random
 
 from ottla.cluster.limits import Limits
+from ottla.config.broker_config import BrokerConfig
 from tests.cluster.simulation.faults import SHARED_KINDS, SINGLE_KINDS, SLOW_KINDS, Fault, draw_spans
 from tests.cluster.simulation.model import Broker, World
 
+DEFAULT_LEASE_MS = BrokerConfig.from_properties({}).integer("ottla.cluster.lease.ms")
 BEGIN = 30
 GIVING_WAY_SECONDS = 75
 """With the default lease. The slowest case is an upload that hangs three times while all probes pass."""
@@ -16,9 +18,11 @@ RECOVERY_SECONDS = 420
 class Scene:
     def __init__(self, seed, broker_type):
         self.rng = rng = Random(seed)
-        self.limits = Limits.for_lease(rng.choice([10_000, 10_000, 30_000]))
+        self.limits = Limits.for_lease(rng.choice([DEFAULT_LEASE_MS, DEFAULT_LEASE_MS, 10_000, 30_000]))
         self.nodes = frozenset(range(rng.randint(2, 4)))
         self.uploaders = [node == 0 or rng.random() < 0.5 for node in self.nodes]
+        self.own_limits = {}
+        """Of the brokers that have another lease."""
         self._broker_type = broker_type
 
     def fault(self, kinds, nodes, seconds, *, is_intermittent, begin=BEGIN):
@@ -26,7 +30,8 @@ class Scene:
         return Fault(*self.rng.choice(kinds), frozenset(nodes), spans)
 
     def run(self, faults, seconds):
-        world = World(self.rng, self.limits, faults, self.uploaders, self._broker_type)
+        limits = [self.own_limits.get(node, self.limits) for node in sorted(self.nodes)]
+        world = World(self.rng, limits, faults, self.uploaders, self._broker_type)
         world.run_until(BEGIN + seconds)
         return world
 
@@ -38,6 +43,14 @@ def a_shared_fault_moves_no_partition(seed, broker_type=Broker):
     fault = scene.fault(SHARED_KINDS, scene.nodes, seconds, is_intermittent=scene.rng.random() < 0.5)
     world = scene.run([fault], seconds + 60 * scene.limits.stretch)
     assert not world.absences, f"partitions moved: {world.absences[0]} in {fault}"
+
+
+def a_database_that_hangs_again_and_again_fences_nobody(seed, broker_type=Broker):
+    """An outage may end between two brokers' attempts to connect. The earlier attempt then hangs until its limit."""
+    scene = Scene(seed, broker_type)
+    spans = [(begin, begin + scene.rng.uniform(1, 10)) for begin in range(BEGIN, BEGIN + 200, 20)]
+    world = scene.run([Fault("database", "hang", scene.nodes, spans)], 200)
+    assert not [one for one in world.absences if one.reason == "fenced"], f"fenced: {world.absences}"
 
 
 def a_slow_service_moves_no_partition(seed, broker_type=Broker):
@@ -109,9 +122,24 @@ def a_broker_that_pauses_never_serves_after_its_fence(seed, broker_type=Broker):
     scene.run([Fault("process", "hang", frozenset([0]), spans)], 12 * lease)
 
 
+def brokers_with_different_leases_fence_only_one_that_pauses(seed, broker_type=Broker):
+    """As in a rolling upgrade or a rollback. Each broker is judged by its own lease."""
+    scene = Scene(seed, broker_type)
+    scene.limits, scene.own_limits[1] = map(Limits.for_lease, scene.rng.sample([DEFAULT_LEASE_MS, 10_000], 2))
+    world = scene.run([Fault("process", "hang", frozenset([0]), [(BEGIN, BEGIN + 20)])], 0)
+    world.run_until(BEGIN + 0.5 * scene.limits.lease_seconds)
+    assert 0 in world.leaders
+    world.run_until(BEGIN + scene.limits.lease_seconds + 2)
+    assert 0 not in world.leaders, "it still leads"
+    world.run_until(BEGIN + 60)
+    assert world.is_balanced and [one.node for one in world.absences] == [0]
+
+
 PROMISES = [
+    brokers_with_different_leases_fence_only_one_that_pauses,
     a_broker_that_pauses_never_serves_after_its_fence,
     a_shared_fault_moves_no_partition,
+    a_database_that_hangs_again_and_again_fences_nobody,
     a_slow_service_moves_no_partition,
     a_broker_that_cannot_work_gives_way_and_stays_out,
     a_broker_that_fails_repeatedly_costs_less_each_time,

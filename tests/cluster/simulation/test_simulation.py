@@ -1,10 +1,12 @@
 """The decisions on who leads keep their promises, and the simulation notices rules that do not."""
 
 import math
+from dataclasses import replace
 
 import pytest
 
 from ottla.cluster.control.fitness import Check, Failure
+from ottla.cluster.control.silence import Silence
 from tests.cluster.simulation import promises
 from tests.cluster.simulation.model import Broker
 
@@ -61,6 +63,12 @@ class CountsFromTheResponse(Broker):
         self.serving.note_renewal = lambda beat, sent_at, _: note(beat, sent_at, world.now)
 
 
+class GrantsNoGrace(Broker):
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.silence = Silence(replace(self.limits, grace_seconds=0))
+
+
 class ProbesOnlyForItsOwnTrouble(Broker):
     def is_suspect(self):
         return self.has_trouble
@@ -83,6 +91,7 @@ class NeverRepeatsItsEntryProbe(Broker):
         (IgnoresItsCache, promises.a_broker_that_cannot_work_gives_way_and_stays_out, "still leads"),
         (AssumesAHealthyPeer, promises.a_broker_returns_early_if_no_other_can_lead, "still absent"),
         (CountsFromTheResponse, promises.a_broker_that_pauses_never_serves_after_its_fence, "a stale read"),
+        (GrantsNoGrace, promises.a_database_that_hangs_again_and_again_fences_nobody, "fenced"),
         (ProbesOnlyForItsOwnTrouble, promises.a_shared_fault_moves_no_partition, "large packets"),
         (NeverRepeatsItsEntryProbe, promises.balance_returns_after_any_faults, "the leaders are"),
     ],

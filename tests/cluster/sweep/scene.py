@@ -24,6 +24,7 @@ STALL_SECONDS = 0.3
 LIMITS = {
     "renewal_seconds": 0.3,
     "watch_seconds": 0.16,
+    "grace_seconds": 0,  # `Scene.wait` decides when a lease expires
     "round_seconds": 0.4,
     "quiet_probe_seconds": 0,  # so that faults strike the probes too
     "absences_seconds": (0.1,),

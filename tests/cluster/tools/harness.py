@@ -9,6 +9,7 @@ from ottla.model import LATEST_TIMESTAMP
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.server import Server
+from tests.cluster.brokers import LONG_LEASE
 from tests.support.pages import ROOT
 from tests.support.polling import until
 from tests.support.wire import batches_of, broker_at
@@ -17,6 +18,7 @@ SETTINGS = {
     "listeners": "PLAINTEXT://127.0.0.1:0",
     "log.initial.task.delay.ms": "3600000",
     "log.cleaner.backoff.ms": "3600000",
+    **LONG_LEASE,
 }
 
 

@@ -1,6 +1,9 @@
 """Decides which leases have been silent for long enough to be fenced. It does no I/O and reads no clock.
 
 A broker counts only the time in which it could commit itself, so an outage of the database fences nobody.
+
+Brokers do not all notice the end of an outage at once. One may connect in the first moment, while another has just
+begun an attempt that hangs until its limit, which is longer than a short lease. So the first grants the others a grace.
 """
 
 import math
@@ -28,12 +31,15 @@ class Silence:
         self._limits = limits
         self._renewed_at = -math.inf
         self._looked_at = -math.inf
+        self._grace_seconds = 0.0
+        """What remains of the grace after the latest outage."""
 
     def note_own_renewal(self, now: float) -> None:
         self._renewed_at = now
 
     def note_outage(self) -> None:
         self.seconds = dict.fromkeys(self.seconds, 0.0)
+        self._grace_seconds = self._limits.grace_seconds
 
     def find_overdue(self, beats: Iterable[Beat], now: float) -> list[Beat]:
         """Take a look at all unfenced leases, and return those to fence if their beat is still the same."""
@@ -42,4 +48,7 @@ class Silence:
         elapsed = min(now - self._looked_at, self._limits.renewal_seconds) if can_commit else 0.0
         self._looked_at = now
         self.seconds = {beat: self.seconds[beat] + elapsed if beat in self.seconds else 0.0 for beat in beats}
+        self._grace_seconds -= elapsed
+        if self._grace_seconds > 0:
+            return []
         return [beat for beat, seconds in self.seconds.items() if seconds * 1000 >= beat.timeout_ms]

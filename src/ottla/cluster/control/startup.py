@@ -39,8 +39,8 @@ def check_search_path(services: Services, metadata: MetadataView) -> None:
 async def rule_out_copy(services: Services, session: DatabaseSession) -> None:
     """Raise `NotOwner` if the database is a copy whose original has been used since. Also raises `ServiceError`.
 
-    A copy that is seconds old still knows the store's claim. Its leases stand still, though, and by the time they have
-    expired, their brokers have made a new claim in the original.
+    A copy that is seconds old still knows the store's claim. Its leases stand still, though, and by the time that is
+    certain, their brokers have made a new claim in the original.
     """
     claim, origin = await verify_owner(services, session), await read_origin(session)
     if claim is not None and claim.origin == origin:

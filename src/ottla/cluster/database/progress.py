@@ -76,12 +76,17 @@ class Progress:
         self._on_slow(now - self._started_at)
 
     def _note_traffic(self) -> None:
-        """Bytes count as moved at the previous check, so that a silent connection never gets more than its limit."""
+        """Bytes count as moved at the previous check, so that a silent connection never gets more than its limit.
+
+        A check is late if this process has paused. The response may be waiting in the socket, so the pause is not held
+        against the database: a broker would otherwise have to connect again just when its lease is about to expire.
+        """
         before, self._traffic = self._traffic, read_traffic(self._connection)
         if self._traffic != before:
             proxy_seconds = (self._traffic.delivered_bytes - before.delivered_bytes) / PROXY_BYTES_PER_SECOND
             allowed_seconds = max(self._limit_seconds, min(proxy_seconds, self._max_work_seconds))
-            self._deadline = max(self._deadline, self._checked_at + allowed_seconds)
+            moved_at = max(self._checked_at, time.monotonic() - self._limit_seconds / CHECKS_PER_LIMIT)
+            self._deadline = max(self._deadline, moved_at + allowed_seconds)
 
 
 def read_traffic(connection: Connection) -> Traffic:

@@ -276,7 +276,7 @@ class DatabaseSession:
             self._used_at = time.monotonic()
 
     def use_briefly(self) -> AbstractAsyncContextManager[Connection]:
-        """Like `use`, with a limit that is short enough to replace a dead connection before the lease expires."""
+        """Like `use`, for small statements whose dead connection must be noticed within seconds."""
         return self.use(self.database.limits.query_seconds)
 
     def use_patiently(self) -> AbstractAsyncContextManager[Connection]:

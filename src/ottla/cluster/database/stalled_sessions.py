@@ -8,7 +8,7 @@ A session that only reads keeps its snapshot meanwhile, so nothing in the databa
 result may rightly take long, so each session states how long its process waits for it, and is ended after that.
 
 Every broker looks for such sessions when it renews its lease. So if a broker pauses while it changes the metadata, the
-other brokers' changes wait for the stall limit and one more renewal, which is up to 7 s with the default lease.
+other brokers' changes wait for the stall limit and one more renewal, which is up to 6 s with the default lease.
 """
 
 import asyncio
@@ -63,7 +63,7 @@ async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
     async def watch() -> None:
         with closing(database.session(is_background=True)) as session:
             while True:
-                await asyncio.wait([ended], timeout=database.limits.watch_seconds)
+                await asyncio.wait([ended], timeout=database.limits.lock_poll_seconds)
                 if ended.done():
                     return
                 with suppress(ClusterError):  # the block reports the outage
@@ -77,5 +77,5 @@ async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
     finally:
         ended.set_result(None)
         with suppress(TimeoutError):  # asyncpg may log an error if it is cancelled while it connects
-            async with asyncio.timeout(database.limits.watch_seconds):
+            async with asyncio.timeout(database.limits.lock_poll_seconds):
                 await watching

@@ -35,7 +35,7 @@ _TOTALS: Final = """select
     (select count(*) from wal) as wal_rows,
     (select count(*) from garbage) as garbage_objects"""
 OLD_LEASE_VERSIONS: Final = 1500
-"""For each broker, whose default lease is renewed that often in 50 minutes. Each of its commits visits them all."""
+"""For each broker, whose default lease is renewed that often in 15 minutes. Each of its commits visits them all."""
 
 
 class BrokerHealth(NamedTuple):

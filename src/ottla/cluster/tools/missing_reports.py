@@ -45,6 +45,7 @@ class ReportWatch:
 
     def __init__(self, first: Look, now: float, min_seconds: float) -> None:
         self._latest = first
+        self._min_seconds = min_seconds
         self._waits_until = now + min_seconds
         self._renewed_at = now
         self._renewals = 0
@@ -57,7 +58,8 @@ class ReportWatch:
         if look.beat != previous.beat:
             self._renewals += 1
             self._renewed_at = now
-        if now - self._renewed_at >= look.timeout_ms / 1000:
+        # A short lease alone is no measure, because one slow commit can outlast it.
+        if now - self._renewed_at >= max(look.timeout_ms / 1000, self._min_seconds):
             return Finding.SILENT
         is_overdue = not look.is_report_current and now >= self._waits_until and self._renewals >= RENEWALS
         return Finding.ONLY_RENEWS if is_overdue else None
