@@ -67,7 +67,8 @@ def write_examples(directory):
                     name = "mailer"
                 programs.setdefault(directory / (re.sub(r"\W", "_", name) + ".py"), []).append(block.text)
     for path, texts in programs.items():
-        path.write_text("\n".join([*texts, NO_ANNOTATIONS_NEEDED]), encoding="utf-8")
+        distinct = dict.fromkeys(texts)  # the README may show the same example as a guide
+        path.write_text("\n".join([*distinct, NO_ANNOTATIONS_NEEDED]), encoding="utf-8")
     assert len(programs) > 20
     return list(programs)
 
