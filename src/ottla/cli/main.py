@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from io import TextIOWrapper
 lazy from importlib import import_module
 
+from ottla.cli.common.garbage_collector import skip_needless_collections
 from ottla.cli.common.process import (
     drop_output,
     exit_on_interrupt,
@@ -33,6 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     sys.set_lazy_imports("normal")  # httpcore and pyarrow fail under PYTHON_LAZY_IMPORTS=all
     words = list(sys.argv[1:] if arguments is None else arguments)
     exit_on_interrupt()
+    skip_needless_collections()
     open_missing_streams()
     standardize_output()
     out = sys.stdout
