@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Final, NamedTuple
 
 import click
-lazy from click.shell_completion import shell_complete
+lazy from click.shell_completion import CompletionItem, shell_complete
 
 from ottla.cli.common.process import raise_on_interrupt
 from ottla.cli.common.signals import INTERRUPTED
@@ -94,6 +94,12 @@ class Commands(click.Group):
         """Write the overview without importing any command."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, entry.summary) for name, entry in COMMANDS.items()])
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        """Complete a command's name, or one of our own options, without importing any command."""
+        names = [name for name in COMMANDS if name.startswith(incomplete)]
+        options = click.Command.shell_complete(self, ctx, incomplete)
+        return [CompletionItem(name, help=COMMANDS[name].summary) for name in names] + options
 
 
 def _show_version(ctx: click.Context, parameter: click.Parameter, is_set: bool) -> None:
