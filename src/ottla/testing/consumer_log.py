@@ -15,8 +15,6 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.groups.consumer.classic_codec import decode_assignment
-from ottla.broker.groups.group_topics import GroupTopics
 from ottla.clock import real_monotonic
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.entries import topic_of
@@ -28,6 +26,8 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.protocol.primitives import DecodeError
 from ottla.testing.coordinators import is_member
+lazy from ottla.broker.groups.consumer.classic_codec import decode_assignment
+lazy from ottla.broker.groups.group_topics import GroupTopics
 
 MAX_CONSUMERS: Final = 100
 

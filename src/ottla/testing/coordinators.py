@@ -4,11 +4,6 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.groups.classic.requests import LeavingMember
-from ottla.broker.groups.consumer.group import ConsumerGroup
-from ottla.broker.groups.consumer.topic_patterns import match_topics
-from ottla.broker.groups.group import Group, GroupType
-from ottla.broker.groups.share.group import ShareGroup
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.share_state import ShareKey, ShareState
 from ottla.broker.runtime.time_slices import Steps
@@ -16,6 +11,11 @@ from ottla.broker.runtime.waiting import Promise
 from ottla.client.arguments.validation import unknown
 from ottla.errors import ConcurrentTransactions, GroupIdNotFound, KafkaError, TransactionalIdNotFound, UnknownMemberId
 from ottla.testing.topics import user_topics
+lazy from ottla.broker.groups.classic.requests import LeavingMember
+lazy from ottla.broker.groups.consumer.group import ConsumerGroup
+lazy from ottla.broker.groups.consumer.topic_patterns import match_topics
+lazy from ottla.broker.groups.group import Group, GroupType
+lazy from ottla.broker.groups.share.group import ShareGroup
 
 FENCE_ATTEMPTS: Final = 500
 FENCE_BACKOFF_SECONDS: Final = 0.002

@@ -4,15 +4,15 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 
 from ottla.broker.broker import Broker
-from ottla.broker.groups.group import Group
-from ottla.broker.groups.share.group import ShareGroup
 from ottla.broker.partition import Partition
-from ottla.broker.share.window import FINISHED
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.control import ControlType, marker_of
 from ottla.testing.coordinators import get_group, members_of, share_state
 from ottla.testing.last_subscriptions import LastSubscriptions
 from ottla.testing.topics import get_partitions, read_batches, read_partition, user_topics
+lazy from ottla.broker.groups.group import Group
+lazy from ottla.broker.groups.share.group import ShareGroup
+lazy from ottla.broker.share.window import FINISHED
 
 
 def lag(last: LastSubscriptions, group_id: str, topic: str | None, broker: Broker) -> dict[TopicPartition, int]:

@@ -7,14 +7,14 @@ then no longer count towards the group's lag.
 from collections.abc import Collection
 from typing import Any, Final, NamedTuple
 
-from ottla.broker.groups.classic.group import ClassicGroup
-from ottla.broker.groups.consumer.group import ConsumerGroup
-from ottla.broker.groups.consumer.topic_patterns import match_topics
-from ottla.broker.groups.group import Group
-from ottla.broker.groups.streams.group import StreamsGroup
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.protocol.apis import ApiKey
 from ottla.testing.coordinators import find_group
+lazy from ottla.broker.groups.classic.group import ClassicGroup
+lazy from ottla.broker.groups.consumer.group import ConsumerGroup
+lazy from ottla.broker.groups.consumer.topic_patterns import match_topics
+lazy from ottla.broker.groups.group import Group
+lazy from ottla.broker.groups.streams.group import StreamsGroup
 
 _SUBSCRIBING: Final = (ApiKey.JOIN_GROUP, ApiKey.CONSUMER_GROUP_HEARTBEAT, ApiKey.STREAMS_GROUP_HEARTBEAT)
 """A share group needs no help, because it keeps the state of every topic that it has subscribed to."""

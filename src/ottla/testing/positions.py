@@ -14,13 +14,6 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from ottla.broker.broker import Broker
-from ottla.broker.groups.assignors import Assignment, TopicIdPartition
-from ottla.broker.groups.classic.group import ClassicGroup
-from ottla.broker.groups.consumer.classic_codec import decode_assignment, decode_subscription, owned_partitions
-from ottla.broker.groups.consumer.group import ConsumerGroup
-from ottla.broker.groups.group import Group
-from ottla.broker.groups.group_topics import GroupTopics
-from ottla.broker.groups.share.group import ShareGroup
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.engine import LogOffsets
@@ -35,6 +28,13 @@ from ottla.testing.coordinators import share_state, unmatched_topics
 from ottla.testing.faults.groups import part_for_group, request_groups
 from ottla.testing.faults.targets import request_targets
 from ottla.testing.topics import get_partitions, user_topics
+lazy from ottla.broker.groups.assignors import Assignment, TopicIdPartition
+lazy from ottla.broker.groups.classic.group import ClassicGroup
+lazy from ottla.broker.groups.consumer.classic_codec import decode_assignment, decode_subscription, owned_partitions
+lazy from ottla.broker.groups.consumer.group import ConsumerGroup
+lazy from ottla.broker.groups.group import Group
+lazy from ottla.broker.groups.group_topics import GroupTopics
+lazy from ottla.broker.groups.share.group import ShareGroup
 
 _MEMBER_APIS: Final = (ApiKey.SYNC_GROUP, ApiKey.HEARTBEAT, ApiKey.CONSUMER_GROUP_HEARTBEAT)
 _DEFAULT_CLIENT_IDS: Final = ("rdkafka", "aiokafka-", "kafka-python-")

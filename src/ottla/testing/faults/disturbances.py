@@ -10,7 +10,6 @@ from contextlib import suppress
 from functools import partial
 
 from ottla.broker.broker import Broker
-from ottla.broker.groups.streams.group import StreamsGroup
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.entries import topic_of
@@ -27,6 +26,7 @@ from ottla.testing.disturbance_names import EXPLANATIONS, LOST_ACK, LOST_COMMIT
 from ottla.testing.error_log import quoted
 from ottla.testing.faults.errors import stored_batches
 from ottla.testing.faults.patches import PatchingInterceptor
+lazy from ottla.broker.groups.streams.group import StreamsGroup
 
 type CommitRequest = OffsetCommitRequest | TxnOffsetCommitRequest
 
