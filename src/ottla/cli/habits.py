@@ -1,8 +1,8 @@
 """What users of other Kafka tools type, and how it is spelled here. `aliases.py` has the names that just run."""
 
 from collections.abc import Collection
-from difflib import get_close_matches
 from typing import Final
+lazy from difflib import get_close_matches
 
 SPELLINGS: Final = {
     # Commands

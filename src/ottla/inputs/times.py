@@ -6,8 +6,8 @@ doubtful if its digits spell a date or it is not a plausible time; `is_plausible
 
 import re
 from datetime import UTC, date, datetime
-from decimal import Decimal
 from typing import Final
+lazy from decimal import Decimal
 
 from ottla.inputs.doubts import doubt
 
@@ -19,14 +19,15 @@ type Instant = tuple[int, Decimal]
 """Seconds since the epoch, and their fraction. `datetime` would cut off nanoseconds."""
 
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
-_AGO: Final = re.compile(r"-(\d{1,100})(ms|s|m|h|d|w)")
+# The patterns are compiled on first use, because every client imports this module and few need them.
+_AGO: Final = r"-(\d{1,100})(ms|s|m|h|d|w)"
 _SPECIAL_MS: Final = (
     range(1),
     range(62_135_510_400_000, 62_135_683_200_000),  # the start of the year 1, in any time zone, which means always
     range(253_370_764_800_000, 253_402_387_200_000),  # the year 9999, which means never
     range(MAX_TIMESTAMP_MS, MAX_TIMESTAMP_MS + 2),
 )
-_DIGITS_OF_DATE: Final = re.compile(
+_DIGITS_OF_DATE: Final = (
     r"19\d\d{month}{day}(\d{{4}}|\d{{6}})|"
     r"{year}({month}({day}{time})?)?|({day}{month}|{month}{day})({year}{time}|{yy})|{yy}{month}{day}{time}".format(
         year=r"20(?!00)\d\d",
@@ -39,14 +40,12 @@ _DIGITS_OF_DATE: Final = re.compile(
 """Such as 2026, 20261226 and 26122026, which fall within the plausible ranges."""
 _CENTURY_SECONDS: Final = range(946_684_800, 4_102_444_800)
 """The years 2000 to 2099."""
-_ISO_TIME: Final = re.compile(
-    r"""(?P<date>\d{4}-\d\d-\d\d|\d{8}(?=T))
+_ISO_TIME: Final = r"""(?aix)
+    (?P<date>\d{4}-\d\d-\d\d|\d{8}(?=T))
     (?:[T\ ](?P<hour>[01]\d|2[0-4])(?::?(?P<minute>[0-5]\d)(?::?(?P<second>[0-5]\d|60)(?:[.,](?P<fraction>\d+))?)?)?
     \ ?(?:Z|UTC|(?P<sign>[-+])(?P<zone_hour>[01]\d|2[0-3])(?::?(?P<zone_minute>[0-5]\d))?)?
-    (?:\[[\w/+-]+\])?)?  # Java adds the zone's name""",
-    re.VERBOSE | re.ASCII | re.IGNORECASE,
-)
-_ONLY_ZONE_NAME: Final = re.compile(r"[Tt ][\d:.,]+ ?\[")
+    (?:\[[\w/+-]+\])?)?  # Java adds the zone's name"""
+_ONLY_ZONE_NAME: Final = r"[Tt ][\d:.,]+ ?\["
 """A name such as [Europe/Paris] without an offset before it. Zones are not looked up, so it would count as UTC."""
 _EPOCH_DAY: Final = date(1970, 1, 1).toordinal()
 
@@ -79,13 +78,13 @@ def is_in_another_unit(number: int, per_ms: int = 1) -> bool:
 def is_plausible_field(number: int, per_ms: int) -> bool:
     """Return whether a number may be meant as a time in a record's field, which has `per_ms` units per millisecond."""
     time_ms = number // per_ms
-    return 10**12 <= time_ms < 10**13 or (is_plausible(time_ms) and not _DIGITS_OF_DATE.fullmatch(str(number)))
+    return 10**12 <= time_ms < 10**13 or (is_plausible(time_ms) and not re.fullmatch(_DIGITS_OF_DATE, str(number)))
 
 
 def doubt_about(digits: str) -> str | None:
     """Return why a number is doubtful as the timestamp of a record, or None if it is not."""
     number = int(digits)
-    if _DIGITS_OF_DATE.fullmatch(digits):
+    if re.fullmatch(_DIGITS_OF_DATE, digits):
         return "looks like a date"
     # Small timestamps are accepted, because tests use them. Larger ones before 1973 are probably seconds.
     if number < 10**8 or (number >= 10**11 and is_plausible(number)):
@@ -102,7 +101,7 @@ def parse_time(text: str, now_ms: int) -> int:
     Accepts ISO 8601 (UTC by default), epoch milliseconds, or a relative time such as -90s, -2h or -1d. Raises
     `InvalidTime` for a doubtful number, and reports an implausible year as a doubt.
     """
-    ago = _AGO.fullmatch(text)
+    ago = re.fullmatch(_AGO, text)
     if ago is not None:
         return ExactTime(max(now_ms - int(ago[1]) * _UNITS_MS[ago[2]], 0))
     if text.isdecimal():
@@ -121,7 +120,7 @@ def parse_time(text: str, now_ms: int) -> int:
 
 def _iso_time_ms(text: str) -> int:
     instant = as_instant(text)
-    if instant is None or _ONLY_ZONE_NAME.search(text):
+    if instant is None or re.search(_ONLY_ZONE_NAME, text):
         raise InvalidTime(f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h")
     seconds, fraction = instant
     return seconds * 1000 + round(fraction * 1000)
@@ -129,7 +128,7 @@ def _iso_time_ms(text: str) -> int:
 
 def as_instant(text: str) -> Instant | None:
     """Read an ISO 8601 date, or a date with a time, or return None. The defaults are midnight and UTC."""
-    if (found := _ISO_TIME.fullmatch(text)) is None:
+    if (found := re.fullmatch(_ISO_TIME, text)) is None:
         return None
     try:
         day = date.fromisoformat(found["date"]).toordinal() - _EPOCH_DAY

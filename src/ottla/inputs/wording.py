@@ -1,9 +1,10 @@
-"""Counts and lists in the messages that the command line and the console share."""
+"""Counts, lists and quoted input in messages."""
 
 from collections.abc import Iterable
 from typing import Final
 
 MAX_NAMED: Final = 5
+SHOWN_LENGTH: Final = 60
 
 
 def count_text(count: int, one: str, many: str | None = None) -> str:
@@ -16,3 +17,10 @@ def some(items: Iterable[object], separator: str = ", ") -> str:
     texts = [str(item) for item in items]
     others = len(texts) - MAX_NAMED
     return separator.join(texts[:MAX_NAMED]) + (f" and {others:,} more" if others > 0 else "")
+
+
+def shortened(text: str, length: int = SHOWN_LENGTH) -> str:
+    """Return `text` with its middle left out if it is long, and with control characters escaped."""
+    if len(text) > length:
+        text = f"{text[: length // 2]}…{text[-(length // 2) :]}"
+    return text if text.isprintable() else repr(text)[1:-1]

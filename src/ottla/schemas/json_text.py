@@ -3,13 +3,14 @@
 import json
 import math
 import re
-from collections import Counter
 from collections.abc import Callable
 from decimal import Decimal
 from json.encoder import encode_basestring
 from operator import attrgetter
 from typing import Any, Final, NoReturn, Self
 
+from ottla.inputs.wording import SHOWN_LENGTH, shortened
+from ottla.schemas.json_keys import Repeating, distinct_object
 from ottla.schemas.limits import MAX_DEPTH
 from ottla.schemas.model import InvalidSchema, InvalidValue
 
@@ -19,9 +20,6 @@ _ESCAPE_OR_SURROGATE: Final = re.compile(r"\\u00..|\\.|[\ud800-\udfff]")
 _NUMERAL: Final = re.compile(
     r"\s*+[+-]?((\d++\.?\d*+|\.\d++)(e[+-]?\d++)?|nan|inf|infinity)\s*+", re.ASCII | re.IGNORECASE
 )
-# A set for the key's first character makes the search twice as fast as one branch for each kind of key.
-_CONVERTED_KEY: Final = re.compile(r'"[-0-9tfn](?:(?<=[-0-9])[0-9.e+-]*+|rue|alse|ull)":')
-_SHOWN_LENGTH: Final = 60
 _MAX_WALKED_DEPTH: Final = 1000  # `json` reads 50,000 levels, but a function in Python can recurse only this far
 _MAX_DIGITS: Final = 4300  # Python's own limit for integers
 
@@ -40,18 +38,6 @@ class Number(float):
     def is_integer(self) -> bool:
         written = Decimal(self.text)
         return super().is_integer() and written == written.to_integral_value()
-
-
-class Repeating(dict[str, Any]):
-    """An object in which a name occurs more than once."""
-
-    def __init__(self, pairs: list[tuple[str, Any]]) -> None:
-        super().__init__(pairs)
-        self.pairs = pairs
-
-    def refuse(self) -> NoReturn:
-        name = Counter(name for name, _ in self.pairs).most_common(1)[0][0]
-        raise ValueError(f'duplicate field "{shortened(name)}"')
 
 
 def exact(number: float | Decimal) -> Decimal:
@@ -84,27 +70,11 @@ def _any_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields if len(fields) == len(pairs) else Repeating(pairs)
 
 
-def _distinct_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    fields = dict(pairs)
-    return fields if len(fields) == len(pairs) else Repeating(pairs).refuse()
-
-
 _SCHEMA: Final = json.JSONDecoder(parse_float=bounded_number, parse_constant=refuse_constant)
-_VALUE: Final = json.JSONDecoder(parse_float=bounded_number, object_pairs_hook=_distinct_object)
+_VALUE: Final = json.JSONDecoder(parse_float=bounded_number, object_pairs_hook=distinct_object)
 _VERBATIM: Final = json.JSONDecoder(
     parse_float=Number, parse_int=Number, parse_constant=Number, object_pairs_hook=_any_object
 )
-
-
-def has_converted_key(text: str) -> bool:
-    """Return whether compact JSON may have a key that was a number, a bool or None."""
-    return _CONVERTED_KEY.search(text) is not None
-
-
-def refuse_merged_keys(text: str) -> None:
-    """Raise `ValueError` if compact JSON comes from a dict with keys such as 1 and "1", of which a reader gets one."""
-    if _CONVERTED_KEY.search(text):
-        json.loads(text, object_pairs_hook=_distinct_object)
 
 
 def load_value(text: str, *, verbatim: bool = False) -> Any:
@@ -224,11 +194,4 @@ def shown(value: Any) -> str:
         return shortened(value.text)
     if isinstance(value, int) and value.bit_length() > 128:
         return "a huge integer"
-    return shortened(repr(value[: _SHOWN_LENGTH + 1] if isinstance(value, str | bytes) else value))
-
-
-def shortened(text: str, length: int = _SHOWN_LENGTH) -> str:
-    """Return `text` with its middle left out if it is long, and with control characters escaped."""
-    if len(text) > length:
-        text = f"{text[: length // 2]}…{text[-(length // 2) :]}"
-    return text if text.isprintable() else repr(text)[1:-1]
+    return shortened(repr(value[: SHOWN_LENGTH + 1] if isinstance(value, str | bytes) else value))

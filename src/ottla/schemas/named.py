@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from ottla.schemas.json_text import shortened
+from ottla.inputs.wording import shortened
 from ottla.schemas.mismatch import Mismatch
 
 

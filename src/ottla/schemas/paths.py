@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
-from ottla.schemas.json_text import shortened
+from ottla.inputs.wording import shortened
 
 ROOT: Final = "(root)"
 _LENGTH: Final = 200

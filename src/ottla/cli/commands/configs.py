@@ -31,11 +31,6 @@ from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings
-from ottla.client.admin.rules import (
-    check_topic_settings,
-    collect_settings,
-)
-from ottla.client.admin.setting_changes import check_change
 from ottla.clock import SystemClock
 from ottla.config.effects import (
     is_known_setting,
@@ -48,6 +43,11 @@ from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import Refusal, doubt
 lazy from ottla.cli.commands.config_help import explained
+lazy from ottla.client.admin.rules import (
+    check_topic_settings,
+    collect_settings,
+)
+lazy from ottla.client.admin.setting_changes import check_change
 lazy from ottla.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER
 
 ALL_BROKERS: Final = "default"

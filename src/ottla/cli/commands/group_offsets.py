@@ -7,8 +7,6 @@ from collections.abc import Collection, Mapping, Sequence
 
 import click
 
-from ottla.acls import Operation
-from ottla.cli.common.dry_runs import end_dry_run, group_denial, require_api, topic_denials
 from ottla.cli.common.options import (
     bootstrap_option,
     cluster_settings,
@@ -21,8 +19,14 @@ from ottla.cli.common.output import Refused, count_text, failed_rows, print_json
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
-from ottla.client.admin.impact import Impact, impact_of_forgetting
-from ottla.client.admin.offset_reset import (
+from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
+from ottla.inputs.doubts import doubt
+from ottla.model import TopicPartition
+from ottla.protocol.apis import ApiKey
+lazy from ottla.acls import Operation
+lazy from ottla.cli.common.dry_runs import end_dry_run, group_denial, require_api, topic_denials
+lazy from ottla.client.admin.impact import Impact, impact_of_forgetting
+lazy from ottla.client.admin.offset_reset import (
     STOP_MEMBERS,
     PlannedOffset,
     ResetRefused,
@@ -30,11 +34,7 @@ from ottla.client.admin.offset_reset import (
     apply_reset,
     plan_reset,
 )
-from ottla.client.requests.positions import RESET
-from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
-from ottla.inputs.doubts import doubt
-from ottla.model import TopicPartition
-from ottla.protocol.apis import ApiKey
+lazy from ottla.client.requests.positions import RESET
 
 topic_option = click.option(
     "-t", "--topic", "topics", multiple=True, help="Only this topic, even if the group has no offsets for it."

@@ -27,7 +27,6 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
-from ottla.client.admin.impact import impact_of_deleting
 from ottla.client.admin.lag import total_lag, without_position
 from ottla.client.admin.lag_causes import Cause, CauseKind, find_causes
 from ottla.client.admin.topic_settings import required_in, topic_settings
@@ -46,6 +45,7 @@ from ottla.errors import GroupIdNotFound, KafkaError, LeaderNotAvailable
 from ottla.health.lag import sum_lags
 from ottla.inputs.wording import some
 from ottla.model import TopicPartition
+lazy from ottla.client.admin.impact import impact_of_deleting
 
 HINT_SECONDS: Final = 5.0
 REMARKS: Final = ("missed", "blocked")

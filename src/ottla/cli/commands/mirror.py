@@ -30,10 +30,7 @@ from ottla.config.mirror_mark import COPYING
 from ottla.errors import KafkaError
 from ottla.inputs.wording import some
 from ottla.mirror.comparison import describe
-from ottla.mirror.copier import Copier, Summary
-from ottla.mirror.losses import possible_losses, why_lost
 from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable
-from ottla.mirror.preview import Preview, preview
 from ottla.mirror.promotion import QUIET_SECONDS, Incomplete, Promoted, Promotion
 from ottla.mirror.side import Side
 from ottla.mirror.status import (
@@ -48,6 +45,9 @@ from ottla.mirror.status import (
 from ottla.mirror.survey import Mirror, reach_source
 from ottla.mirror.users import missing_users_warning
 from ottla.model import TopicPartition
+lazy from ottla.mirror.copier import Copier, Summary
+lazy from ottla.mirror.losses import possible_losses, why_lost
+lazy from ottla.mirror.preview import Preview, preview
 
 LOST_SOURCE_SECONDS: Final = 5.0
 """How long `status` and `promote --force` wait for a source that may be lost."""

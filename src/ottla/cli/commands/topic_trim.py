@@ -4,8 +4,6 @@ from collections.abc import Mapping
 
 import click
 
-from ottla.acls import Operation
-from ottla.cli.common.dry_runs import end_dry_run, require_api, topic_denials
 from ottla.cli.common.options import (
     bootstrap_option,
     cluster_settings,
@@ -17,13 +15,15 @@ from ottla.cli.common.options import (
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.impact import Impact, impact_of_trim
-from ottla.client.admin.rules import trim_refusal
 from ottla.client.network.metadata import TopicInfo
-from ottla.client.requests.positions import TRIM, Anchor, check_one_offset, resolve
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
+lazy from ottla.acls import Operation
+lazy from ottla.cli.common.dry_runs import end_dry_run, require_api, topic_denials
+lazy from ottla.client.admin.impact import Impact, impact_of_trim
+lazy from ottla.client.admin.rules import trim_refusal
+lazy from ottla.client.requests.positions import TRIM, Anchor, check_one_offset, resolve
 lazy from ottla.search.fetching import log_ranges
 
 

@@ -4,10 +4,8 @@ from collections.abc import Sequence
 
 import click
 
-from ottla.cli.commands.configs import check_are_set
 from ottla.cli.commands.erase.command import erase
 from ottla.cli.commands.topic_trim import trim
-from ottla.cli.common.blockages import find_blockages, warn_of_blockages
 from ottla.cli.common.options import (
     MAX_PARTITIONS,
     MAX_REPLICAS,
@@ -37,9 +35,18 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import force_option, number_among
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
-from ottla.client.admin.health import ClusterHealth
-from ottla.client.admin.impact import impact_of_deleting_topics
-from ottla.client.admin.rules import (
+from ottla.client.network.metadata import TopicInfo
+from ottla.client.requests.list_offsets import available_offsets
+from ottla.clock import SystemClock
+from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
+from ottla.inputs.doubts import doubt
+from ottla.inputs.wording import some
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
+lazy from ottla.cli.commands.configs import check_are_set
+lazy from ottla.cli.common.blockages import find_blockages, warn_of_blockages
+lazy from ottla.client.admin.health import ClusterHealth
+lazy from ottla.client.admin.impact import impact_of_deleting_topics
+lazy from ottla.client.admin.rules import (
     check_group_names,
     check_new_topic,
     check_not_internal,
@@ -47,19 +54,12 @@ from ottla.client.admin.rules import (
     check_topic_settings,
     collect_settings,
 )
-from ottla.client.admin.setting_changes import check_change
-from ottla.client.admin.shortfalls import find_shortfalls
-from ottla.client.admin.sizes import topic_sizes
-from ottla.client.admin.topic_settings import required_in
-from ottla.client.admin.unread import RequiredGroup, certainly_missed, measure_required
-from ottla.client.network.metadata import TopicInfo
-from ottla.client.requests.list_offsets import available_offsets
-from ottla.client.requests.positions import Anchor, Use
-from ottla.clock import SystemClock
-from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
-from ottla.inputs.doubts import doubt
-from ottla.inputs.wording import some
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
+lazy from ottla.client.admin.setting_changes import check_change
+lazy from ottla.client.admin.shortfalls import find_shortfalls
+lazy from ottla.client.admin.sizes import topic_sizes
+lazy from ottla.client.admin.topic_settings import required_in
+lazy from ottla.client.admin.unread import RequiredGroup, certainly_missed, measure_required
+lazy from ottla.client.requests.positions import Anchor, Use
 
 
 @click.group()

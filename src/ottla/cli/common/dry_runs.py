@@ -6,7 +6,6 @@ from contextlib import suppress
 from ottla.acls import Operation
 from ottla.cli.common.output import say
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.impact import Impact
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.errors import ClusterAuthorizationFailed, GroupAuthorizationFailed, KafkaError, TopicAuthorizationFailed
 from ottla.protocol.apis import ApiKey
@@ -14,6 +13,7 @@ from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, Des
 from ottla.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla.protocol.primitives import EncodeError
+lazy from ottla.client.admin.impact import Impact
 
 
 def end_dry_run(impact: Impact) -> None:

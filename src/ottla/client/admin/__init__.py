@@ -1,6 +1,6 @@
 """The admin client, with the types of its arguments and results."""
 
-from ottla.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
+lazy from ottla.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 lazy from ottla.client.admin.acls import Acls
 lazy from ottla.client.admin.admin import BROKER_DEFAULT, Admin, ClusterDescription, CreatedTopic, NewTopic
 lazy from ottla.client.admin.configs import AlterOperation, ConfigEntry, ConfigResource, ConfigSource, ResourceType

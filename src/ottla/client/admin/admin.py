@@ -23,7 +23,6 @@ from ottla.client.admin.configs import (
 )
 from ottla.client.admin.controller import ask_controller, known_node, named_error, only
 from ottla.client.admin.refusals import checked_changes
-from ottla.client.arguments.forms import IsolationLevelLike, warn_of_doubtful_time
 from ottla.client.arguments.validation import check_fields, checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
@@ -71,6 +70,7 @@ lazy from ottla.client.admin.share_groups import ShareGroups
 lazy from ottla.client.admin.tokens import Tokens
 lazy from ottla.client.admin.transactions import Transactions
 lazy from ottla.client.admin.users import Users
+lazy from ottla.client.arguments.forms import IsolationLevelLike, warn_of_doubtful_time
 
 BROKER_DEFAULT: Final = -1
 """A partition count or replication factor of -1 leaves the choice to the cluster (KIP-464)."""

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.lag import GroupLag, PartitionLag, measure_group, measure_groups
 from ottla.client.admin.refusals import checked_changes
-from ottla.client.admin.streams_tasks import TaskInputs, task_ids
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
@@ -44,22 +43,23 @@ from ottla.protocol.messages.consumer_group_describe import (
     ConsumerGroupDescribeResponse,
 )
 from ottla.protocol.messages.consumer_group_describe import DescribedGroup as DescribedConsumerGroup
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 from ottla.protocol.messages.describe_groups import (
     DescribedGroup,
     DescribedGroupMember,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
 )
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
 from ottla.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
-from ottla.protocol.messages.offset_delete import (
+from ottla.protocol.primitives import DecodeError
+lazy from ottla.client.admin.streams_tasks import TaskInputs, task_ids
+lazy from ottla.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
+lazy from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
+lazy from ottla.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
     OffsetDeleteResponse,
 )
-from ottla.protocol.primitives import DecodeError
 
 __all__ = ["GroupDescription", "GroupListing", "Groups", "MemberDescription", "PartitionLag"]
 

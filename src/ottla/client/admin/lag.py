@@ -8,7 +8,6 @@ from itertools import batched
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers
-from ottla.client.admin.share_groups import ShareGroups
 from ottla.client.errors import ConnectionLost
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import BATCHED_GROUPS_FROM, TOPIC_IDS_FROM, fetch_committed
@@ -21,6 +20,7 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse
+lazy from ottla.client.admin.share_groups import ShareGroups
 
 GROUPS_PER_REQUEST: Final = 50
 

@@ -7,24 +7,24 @@ import asyncio
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from decimal import Decimal
 from typing import Final
+lazy from decimal import Decimal
 
-from ottla.acls import Acl, Permission
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.controller import only
-from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
-from ottla.client.security.sasl import SaslPlain, SaslScram
-from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.config.unexpanded import is_unexpanded
 from ottla.config.validators import PLAUSIBLE_LIMIT_BYTES
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.inputs.doubts import Doubts, Refusal, doubt, doubt_unless_forced, one_value_each
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
-from ottla.security.acl_checks import (
+lazy from ottla.acls import Acl, Permission
+lazy from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
+lazy from ottla.client.security.sasl import SaslPlain, SaslScram
+lazy from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
+lazy from ottla.security.acl_checks import (
     host_problem,
     name_problem,
     operation_problem,

@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.configs import ConfigResource, describe_rows
 from ottla.client.admin.controller import call_all_brokers, named_error, only
-from ottla.client.admin.replicas import Replicas
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error, reworded
 from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
@@ -26,6 +25,7 @@ from ottla.protocol.messages.write_txn_markers import (
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
+lazy from ottla.client.admin.replicas import Replicas
 lazy from ottla.config.topic_settings import MIRROR
 
 FENCE_TIMEOUT_MS: Final = 1_000

@@ -18,7 +18,6 @@ from ottla.client.admin.lag import (
     measure_without_commits,
     without_position,
 )
-from ottla.client.admin.share_groups import ShareOffset
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.network.metadata import TopicInfo, topic_info
@@ -30,6 +29,7 @@ from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+lazy from ottla.client.admin.share_groups import ShareOffset
 
 UNKNOWN_TYPE: Final = "unknown"
 NOT_STARTED: Final = "NotStarted"

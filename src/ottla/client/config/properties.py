@@ -19,7 +19,6 @@ from typing import Any, Final, Literal, NamedTuple, Self
 lazy from difflib import get_close_matches
 
 from ottla.client.arguments.validation import conform
-from ottla.client.config.profiles import read_profile
 from ottla.client.config.property_rules import REGISTRY_PREFIX, missing_protocol, superseded_by, why_unused
 from ottla.client.network.cluster_settings import MIN_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.network.metadata import parse_bootstrap
@@ -29,6 +28,7 @@ from ottla.config.properties import read_properties
 from ottla.config.redaction import STRAY_LINE, may_be_secret, placeholder_warnings
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.model import IsolationLevel
+lazy from ottla.client.config.profiles import read_profile
 lazy from ottla.client.config.registry import apply_access
 lazy from ottla.client.config.security import apply_security
 lazy from ottla.client.consumer.fetch_settings import FetchSettings

@@ -39,19 +39,19 @@ from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
 from ottla.client.network.cluster_settings import ClusterSettings
-from ottla.client.producer.new_record import Outputs
-from ottla.client.producer.producer import Producer
 from ottla.client.requests.list_offsets import OffsetAndTimestamp, require_offsets
 from ottla.client.runtime.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
-from ottla.client.worker.batched import Batched
 from ottla.client.worker.consumer_calls import ConsumerCalls
-from ottla.client.worker.failures import FailedRecord
-from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
 from ottla.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.records.reading import NO_LIMIT
+lazy from ottla.client.producer.new_record import Outputs
+lazy from ottla.client.producer.producer import Producer
+lazy from ottla.client.worker.batched import Batched
+lazy from ottla.client.worker.failures import FailedRecord
+lazy from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
 lazy from ottla.client.worker.options import ProcessOptions
 lazy from ottla.client.worker.replay import Reader
 
@@ -225,6 +225,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             ValueError: There is no group, neither topic nor pattern, an illegal name, or an invalid pattern.
         """
+        self._running_call.import_worker_if_needed()
         await self._core.subscribe(topics, pattern, listener or RebalanceListener())
 
     async def unsubscribe(self) -> None:

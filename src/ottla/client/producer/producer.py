@@ -27,7 +27,6 @@ from ottla.client.arguments.validation import (
     hot_path,
 )
 from ottla.client.errors import BufferFull, ClientClosed, DeliveryExpired
-from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.time_limits import CLEANUP_SECONDS
@@ -52,6 +51,7 @@ from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import TopicPartition
 from ottla.records.compression import Codec, deflate
 from ottla.records.record import Headers
+lazy from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 lazy from ottla.client.producer import transactions
 lazy from ottla.client.producer.transactions import TransactionManager
 
@@ -728,6 +728,7 @@ def _codec(name: str, level: int | None) -> Codec:
         codec = Codec.named(name)
     except KeyError:
         raise ValueError(f"unknown compression type {name!r}; expected none, gzip, snappy, lz4 or zstd") from None
+    deflate(codec, b"trial")  # imports the codec's library, because the first batch may be sent only at exit
     if level is not None:
         try:
             deflate(codec, b"trial", level)

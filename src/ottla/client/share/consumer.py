@@ -28,15 +28,15 @@ from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import ShareRecord, deserialize_all
+from ottla.client.worker.assembly import Host, assemble_for_queue
 from ottla.client.worker.batched import Batched
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.options import ProcessOptions
+from ottla.client.worker.queue.source import QueueSource
 from ottla.client.worker.running_call import RunningCall
 from ottla.clock import real_monotonic
 from ottla.model import AcknowledgeType, TopicPartition
-lazy from ottla.client.worker.assembly import Host, assemble_for_queue
-lazy from ottla.client.worker.queue.source import QueueSource
 
 type _Taken = tuple[list[ShareRecord], list[Deserializers]]
 

@@ -16,12 +16,12 @@ use `enqueue` instead of `send` for throughput.
 
 from ottla.client.runtime import at_exit
 from ottla.client.runtime.loop_thread import LoopThread, shared_loop
-from ottla.client.sync.consumer import Consumer
 from ottla.client.sync.lazy import LazyProducer
 from ottla.client.sync.producer import BlockingDelivery, Producer
-from ottla.client.sync.share import ShareConsumer
 lazy from ottla.client.sync.admin import Admin
+lazy from ottla.client.sync.consumer import Consumer
 lazy from ottla.client.sync.registry import RegistryClient
+lazy from ottla.client.sync.share import ShareConsumer
 lazy from ottla.client.sync.view import TableView
 
 __all__ = [

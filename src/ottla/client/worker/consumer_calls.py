@@ -12,6 +12,7 @@ Most of the worker's modules are imported on first use, so that a consumer that 
 
 import asyncio
 from collections.abc import Callable
+from importlib import import_module
 lazy import shlex
 
 from ottla.client.consumer.backlog import BacklogReader
@@ -20,13 +21,13 @@ from ottla.client.consumer.health import find_problems
 from ottla.client.consumer.progress import PollTracker
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
-from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.runtime.foreign_errors import add_note, attribute_of
-from ottla.client.worker.letters.policy import NOT_COUNTED, DeadLetters, ReplayResult
 from ottla.client.worker.running_call import RunningCall
 from ottla.model import IsolationLevel, TopicPartition
 lazy from ottla.client.producer.outputs import check_transactional, cluster_id_of
+lazy from ottla.client.producer.producer import Producer, ProducerSettings
 lazy from ottla.client.worker.assembly import Host, assemble_for_partitions
+lazy from ottla.client.worker.letters.policy import NOT_COUNTED, DeadLetters, ReplayResult
 lazy from ottla.client.worker.options import ProcessOptions
 lazy from ottla.client.worker.partitions.source import PartitionSource
 lazy from ottla.client.worker.partitions.windows import ConsumerParts
@@ -61,6 +62,15 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
         """The task that had polled last when an error ended the worker. `problems` uses it to notice a later poll."""
 
     # ---- the worker
+
+    def import_worker_if_needed(self) -> None:
+        """Import the worker before the consumer joins its group, so that the import delays no rebalance or heartbeat.
+
+        A consumer that has not chosen `enable_auto_commit` may not poll, so it can read only through a worker. Any
+        other consumer imports the worker when it starts one.
+        """
+        if self.core.group_settings is not None and self.core.group_settings.enable_auto_commit is None:
+            import_module("ottla.client.worker.assembly")
 
     def _assemble_worker(self, options: ProcessOptions) -> PartitionSource:
         core = self.core

@@ -6,10 +6,11 @@ from typing import Any, Final
 from avro.schema import make_avsc_object
 
 from ottla.inputs.doubts import Doubts, is_in_command
+from ottla.inputs.wording import shortened
 from ottla.schemas.avro.logical import TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, expected, scalar_writer, write_long
 from ottla.schemas.avro.unions import RECORDS, Union
-from ottla.schemas.json_text import shortened, shown
+from ottla.schemas.json_text import shown
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_BYTES, MAX_VALUE_DEPTH
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue

@@ -24,9 +24,10 @@ from avro.schema import (
     make_avsc_object,
 )
 
+from ottla.inputs.wording import shortened
 from ottla.schemas.avro.resolution import Resolution
 from ottla.schemas.expansion import Expansion
-from ottla.schemas.json_text import load, shortened, shown
+from ottla.schemas.json_text import load, shown
 from ottla.schemas.limits import MAX_NAME_LENGTH
 from ottla.schemas.model import InvalidSchema
 from ottla.schemas.paths import path_of

@@ -7,8 +7,8 @@ wrong assumptions about recursive types, and accepts a field whose aliases are a
 from avro.compatibility import ReaderWriterCompatibilityChecker, schema_name_equals
 from avro.schema import ArraySchema, EnumSchema, FixedSchema, MapSchema, NamedSchema, RecordSchema, Schema, UnionSchema
 
+from ottla.inputs.wording import shortened
 from ottla.schemas.comparison import Comparison, SchemaFinding
-from ottla.schemas.json_text import shortened
 
 
 class Resolution(Comparison[Schema]):

@@ -6,9 +6,10 @@ from decimal import Decimal
 from typing import Any, Final
 
 from ottla.inputs.doubts import Doubt
+from ottla.inputs.wording import shortened
 from ottla.schemas.avro.logical import converter, logical_type
 from ottla.schemas.floats import DOUBLE, FLOAT, NOT_FINITE, loses_digits
-from ottla.schemas.json_text import exact, shortened, shown
+from ottla.schemas.json_text import exact, shown
 from ottla.schemas.limits import MAX_EXPANSION
 from ottla.schemas.mismatch import Mismatch
 

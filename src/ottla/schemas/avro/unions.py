@@ -13,9 +13,10 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from ottla.inputs.times import IMPLAUSIBLE
+from ottla.inputs.wording import shortened
 from ottla.schemas.avro.logical import TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, WrongType, expected, label, long_bytes
-from ottla.schemas.json_text import Number, exact, shortened
+from ottla.schemas.json_text import Number, exact
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.named import BranchRecord, ModelRecord
 

@@ -5,9 +5,10 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
+from ottla.inputs.wording import shortened
 from ottla.schemas.comparison import SchemaFinding
 from ottla.schemas.json_schema.nodes import Node, is_multiple
-from ottla.schemas.json_text import shortened, shown
+from ottla.schemas.json_text import shown
 
 ALL_TYPES: Final = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
 _TYPE_NAMES: Final = {type(None): "null", bool: "boolean", int: "integer", str: "string", list: "array", dict: "object"}

@@ -5,9 +5,10 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
 
+from ottla.inputs.wording import shortened
 from ottla.regexes.engines import CompiledPattern, compile_regex
 from ottla.regexes.translation import InvalidPattern
-from ottla.schemas.json_text import shortened, shown
+from ottla.schemas.json_text import shown
 
 _MAX_LENGTH: Final = 16_384
 _MAX_MEMORY_BYTES: Final = 1 << 20

@@ -8,10 +8,11 @@ from decimal import Decimal
 from typing import Any, Final, Self
 from uuid import UUID
 
+from ottla.schemas.json_keys import refuse_merged_keys
 from ottla.schemas.json_schema.inclusion import Inclusion
 from ottla.schemas.json_schema.linker import link
 from ottla.schemas.json_schema.nodes import Schema
-from ottla.schemas.json_text import bounded_number, compact, dump, is_deeper, refuse_constant, refuse_merged_keys, shown
+from ottla.schemas.json_text import bounded_number, compact, dump, is_deeper, refuse_constant, shown
 from ottla.schemas.limits import MAX_VALUE_DEPTH
 from ottla.schemas.model import Incompatibility, InvalidValue, ParsedSchema, Source
 lazy from ottla.schemas.json_schema.validation import validate

@@ -12,9 +12,10 @@ from typing import Any, Final
 from jsonschema import Draft202012Validator, ValidationError, validators
 from jsonschema.exceptions import best_match
 
+from ottla.inputs.wording import shortened
 from ottla.schemas.json_schema.nodes import Node, Schema, canonical, is_multiple
 from ottla.schemas.json_schema.patterns import UnsupportedPattern, matches
-from ottla.schemas.json_text import Number, exact, shortened, shown
+from ottla.schemas.json_text import Number, exact, shown
 from ottla.schemas.limits import MAX_EXPANSION
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue

@@ -7,18 +7,18 @@ from typing import BinaryIO, Final
 
 import click
 
-from ottla.cli.commands.host.alerts import move_to_loopback, set_up_alerts
-from ottla.cli.commands.host.broker import set_up_broker
-from ottla.cli.commands.host.certificate import Certificate, renew_certificate
-from ottla.cli.commands.host.history import alert_if_mixed
-from ottla.cli.commands.host.machine import Machine
-from ottla.cli.commands.host.mail import Mail
-from ottla.cli.commands.host.nightly import set_up_backup
-from ottla.cli.commands.host.repository import Repository
-from ottla.cli.commands.host.restore import restore_host
 from ottla.cli.common.options import examples, json_option, strict_option
 from ottla.cli.common.output import DONE, print_json, print_table, run_blocking
-from ottla.cli.common.passwords import read_password
+lazy from ottla.cli.commands.host.alerts import move_to_loopback, set_up_alerts
+lazy from ottla.cli.commands.host.broker import set_up_broker
+lazy from ottla.cli.commands.host.certificate import Certificate, renew_certificate
+lazy from ottla.cli.commands.host.history import alert_if_mixed
+lazy from ottla.cli.commands.host.machine import Machine
+lazy from ottla.cli.commands.host.mail import Mail
+lazy from ottla.cli.commands.host.nightly import set_up_backup
+lazy from ottla.cli.commands.host.repository import Repository
+lazy from ottla.cli.commands.host.restore import restore_host
+lazy from ottla.cli.common.passwords import read_password
 
 _FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
 _RENEWED_FILE: Final = click.Path(dir_okay=False, path_type=Path)

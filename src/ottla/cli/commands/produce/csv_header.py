@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from ottla.cli.common.output import Refused, count_text
 from ottla.inputs.doubts import doubt
 from ottla.inputs.mistakes import Mistake
-from ottla.schemas.json_text import shortened
+from ottla.inputs.wording import shortened
 
 SAMPLE_ROWS: Final = 50
 """How many rows are examined."""

@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line
 from ottla.cli.common.input_lines import too_large
 from ottla.cli.common.output import Refused
 from ottla.config.values import INT32_MAX
 from ottla.errors import MessageTooLarge
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.inputs.mistakes import Mistake
+lazy from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line
 
 SEPARATORS: Final = ",;\t|"
 

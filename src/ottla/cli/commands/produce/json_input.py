@@ -15,7 +15,8 @@ from ottla.inputs.mistakes import Mistake
 from ottla.inputs.times import doubt_about
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.record import Headers
-from ottla.schemas.json_text import InvalidJson, Number, Repeating, compact, load_value
+from ottla.schemas.json_keys import Repeating
+from ottla.schemas.json_text import InvalidJson, Number, compact, load_value
 from ottla.schemas.model import SchemaType
 from ottla.schemas.wire import unframe
 

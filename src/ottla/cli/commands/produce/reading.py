@@ -11,11 +11,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import BinaryIO, Final
 
-from ottla.cli.commands.produce.csv_input import CsvRows, read_rows
 from ottla.cli.commands.produce.csv_parser import CsvOptions
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun, runs_of
 from ottla.cli.commands.produce.json_documents import JsonStart
-from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.input_lines import read_lines, read_whole, with_start
 from ottla.cli.common.options import BINARY
@@ -24,6 +22,8 @@ from ottla.errors import MessageTooLarge
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.inputs.mistakes import Mistake
 from ottla.records.record import Headers
+lazy from ottla.cli.commands.produce.csv_input import CsvRows, read_rows
+lazy from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
 lazy from ottla.cli.commands.produce.parquet_input import ParquetInput
 
 _JSON_BYTES_PER_BYTE: Final = len(r"\u0000")
@@ -113,15 +113,7 @@ class InputReader:
         self, stream: BinaryIO, common: InputRecord, max_bytes: int, conversion: Conversion
     ) -> AsyncIterator[Iterable[InputRun]]:
         source = common.where
-        parser = JsonParser(
-            self.key,
-            self.headers,
-            self.partition,
-            keep_partition=self.keep_partition,
-            encoded=conversion.encoded,
-            local=conversion.local,
-            replays=conversion.replayer is not None,
-        )
+        parser = self._json_parser(conversion) if self.form == "json" else None
         start = JsonStart(None if source == _STANDARD_INPUT else source)
         chunks = read_lines(
             stream,
@@ -142,7 +134,7 @@ class InputReader:
                 if number == 1 and checks_start:
                     start.check(lines, is_whole)
                 advice = start.array_advice if number == 1 and start.may_be_array else None
-                if self.form == "json":
+                if parser is not None:
                     parsed = _advising(_parse_lazily(parser.parse, lines, source, number), advice)
                     async for records in _replayed(parsed, conversion):
                         yield runs_of(records)
@@ -156,6 +148,17 @@ class InputReader:
             if number == 1 and start.may_be_array:
                 raise MessageTooLarge(f"{error} ({start.array_advice})") from None
             raise
+
+    def _json_parser(self, conversion: Conversion) -> JsonParser:
+        return JsonParser(
+            self.key,
+            self.headers,
+            self.partition,
+            keep_partition=self.keep_partition,
+            encoded=conversion.encoded,
+            local=conversion.local,
+            replays=conversion.replayer is not None,
+        )
 
     def _plain_run(self, lines: list[bytes], common: InputRecord, first_number: int) -> InputRun:
         values: list[bytes | None] = [*lines]

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final, Self
 
-from ottla.acls import Operation
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.cli.commands.produce.topic_rules import TOPIC_DEFAULTS, TopicRules
 from ottla.cli.common.options import MAX_PARTITIONS, cluster_settings
@@ -29,6 +28,7 @@ from ottla.errors import (
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.inputs.mistakes import Mistake
 from ottla.inputs.times import ExactTime, format_time
+lazy from ottla.acls import Operation
 lazy from ottla.cli.commands.produce.key_placement import KeyPlacement
 lazy from ottla.cli.common.dry_runs import topic_denials
 lazy from ottla.search.decoding import may_name_schema

@@ -7,15 +7,15 @@ from itertools import compress
 from json.encoder import encode_basestring
 from typing import TYPE_CHECKING
 
-from ottla.cli.commands.produce.cells import usual_number
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun
-from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
 from ottla.cli.common.output import Refused
 from ottla.inputs.doubts import Doubt
 from ottla.records.record import Headers
-from ottla.schemas.json_text import Number, bounded_number, compact, exact
-from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
+lazy from ottla.cli.commands.produce.cells import usual_number
 lazy from ottla.cli.commands.produce.csv_input import CsvRows
+lazy from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
+lazy from ottla.schemas.json_text import Number, bounded_number, compact, exact
+lazy from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 
 if TYPE_CHECKING:
     from ottla.cli.commands.produce.encoding import Columns, SchemaEncoder

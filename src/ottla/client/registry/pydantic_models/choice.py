@@ -25,7 +25,7 @@ from pydantic_core import PydanticCustomError, PydanticSerializationError, to_js
 
 from ottla.client.registry.pydantic_models.inputs import EditedRecord
 from ottla.client.registry.pydantic_models.places import Model, Place
-from ottla.schemas.json_text import shortened
+from ottla.inputs.wording import shortened
 from ottla.schemas.named import BranchRecord, is_named
 
 UNDECIDABLE: Final = "union_undecidable"

@@ -20,7 +20,7 @@ from pydantic import BaseModel, RootModel, TypeAdapter
 
 from ottla.client.registry.pydantic_models.inputs import SCALARS
 from ottla.client.runtime.foreign_errors import attribute_of
-from ottla.schemas.json_text import shortened
+from ottla.inputs.wording import shortened
 from ottla.schemas.mismatch import Mismatch
 
 COLLECTIONS: Final = (list, tuple, set, frozenset, deque)

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from ottla.client.registry.pydantic_models.instances import COLLECTIONS, MAPS, Instances, Path, written_fields
 from ottla.client.registry.pydantic_models.places import ModelField, fields_of, parts_of
-from ottla.schemas.json_text import shortened
+from ottla.inputs.wording import shortened
 from ottla.schemas.mismatch import Mismatch
 
 type _Declared = Mapping[type, list[ModelField]]
