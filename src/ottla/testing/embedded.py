@@ -31,12 +31,13 @@ from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.process.parent import ProcessEnded, RemoteBroker
 from ottla.testing.process.surroundings import Surroundings
 from ottla.testing.received import ReceivedRequest
-from ottla.testing.serializing import GivenDeserializer, GivenSerializer, deserialize, serialize
+from ottla.testing.serializing import deserialize, serialize
 from ottla.testing.snapshot import Snapshot
 from ottla.testing.suite import Participant
 from ottla.testing.waiting import NoPositions, Wait
 from ottla.testing.warn import warn_without_failing
 lazy from ottla.client.registry.client import note_reset
+lazy from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer, Serializer
 lazy from ottla.testing.service import BrokerService
 
 TIMEOUT_SECONDS: Final = 10.0
@@ -319,14 +320,14 @@ class EmbeddedBroker:
     def produce(
         self,
         topic: str,
-        value: Any,
+        value: bytes | str | Any | None,
         *,
-        key: Any = None,
+        key: bytes | str | Any | None = None,
         partition: int | None = None,
         headers: Annotated[HeadersLike | None, to_headers] = (),
         timestamp_ms: int | None = None,
-        key_serializer: GivenSerializer = None,
-        value_serializer: GivenSerializer = None,
+        key_serializer: Serializer | PreparedSerializer | None = None,
+        value_serializer: Serializer | PreparedSerializer | None = None,
     ) -> ConsumerRecord:
         """Append one record. Text is encoded as UTF-8.
 
@@ -357,8 +358,8 @@ class EmbeddedBroker:
         *,
         partition: int | None = None,
         uncommitted: bool = False,
-        key_deserializer: GivenDeserializer = None,
-        value_deserializer: GivenDeserializer = None,
+        key_deserializer: Deserializer | PreparedDeserializer | None = None,
+        value_deserializer: Deserializer | PreparedDeserializer | None = None,
     ) -> list[ConsumerRecord]:
         """Read a topic from its beginning.
 
@@ -539,8 +540,8 @@ class EmbeddedBroker:
         *,
         partition: int | None = None,
         timeout: Seconds = TIMEOUT_SECONDS,
-        key_deserializer: GivenDeserializer = None,
-        value_deserializer: GivenDeserializer = None,
+        key_deserializer: Deserializer | PreparedDeserializer | None = None,
+        value_deserializer: Deserializer | PreparedDeserializer | None = None,
     ) -> list[ConsumerRecord]:
         """Wait until a topic has at least `count` committed records.
 
@@ -569,8 +570,8 @@ class EmbeddedBroker:
         *,
         partition: int | None = None,
         timeout: Seconds = TIMEOUT_SECONDS,
-        key_deserializer: GivenDeserializer = None,
-        value_deserializer: GivenDeserializer = None,
+        key_deserializer: Deserializer | PreparedDeserializer | None = None,
+        value_deserializer: Deserializer | PreparedDeserializer | None = None,
     ) -> list[ConsumerRecord]:
         """As `wait_for_records`, but lets the test's other tasks run.
 
