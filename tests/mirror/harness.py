@@ -48,6 +48,11 @@ class Pair:
         assert result.code == 0, result.err
         return result
 
+    def restore_source(self, snapshot):
+        """Stop the source first, as a real restore does. A running test broker would keep idle connections open."""
+        self.source.stop()
+        self.source.restore(snapshot)
+
     def status(self, *words):
         return json.loads(self.ottla("mirror", "status", "-b", self.target.address, "--json", *words).out)
 

@@ -59,7 +59,7 @@ def test_replaced_records_are_noticed_while_a_copier_seems_to_run(orders):
     orders.source.produce("orders", "d")
     with orders.following():
         orders.wait_until_identical()
-    orders.source.restore(before)
+    orders.restore_source(before)
     orders.source.produce("orders", "x")
     assert_all_refuse(orders, "the source has lost or replaced records")
 

@@ -181,7 +181,7 @@ def replace_the_last_record(orders):
     snapshot = orders.source.snapshot()
     orders.source.produce("orders", "d")
     orders.copy()
-    orders.source.restore(snapshot)
+    orders.restore_source(snapshot)
     orders.source.produce("orders", "x")
     commit(orders.source, "billing", 4)
 

@@ -53,7 +53,7 @@ def test_a_source_that_lost_records_stops_the_copy(orders, rewritten):
     before = orders.source.snapshot()
     orders.source.produce("orders", "d")
     orders.copy()
-    orders.source.restore(before)
+    orders.restore_source(before)
     for value in rewritten:
         orders.source.produce("orders", value)
     assert_stopped(orders, "the source has lost or replaced records", [*ABC, b"d"])
@@ -74,7 +74,7 @@ def test_a_shorter_source_has_diverged_although_compaction_could_explain_its_mis
     before = pair.source.snapshot()
     append(pair.source, b"lost", key=b"k")
     pair.copy()
-    pair.source.restore(before)
+    pair.restore_source(before)
     assert pair.status()[0]["state"] == "stopped"
 
 
@@ -108,7 +108,7 @@ def test_a_run_copies_no_offsets_into_a_log_with_other_records(orders):
     orders.source.produce("orders", "d")
     with orders.following() as running:
         orders.wait_until_identical()
-        orders.source.restore(before)
+        orders.restore_source(before)
         orders.source.produce("orders", "x")
         running.wait_for("orders-0 stopped")
         for key in (ORDERS, ORDERS._replace(topic="logs")):
@@ -123,7 +123,7 @@ def test_a_running_copier_notices_a_truncation(orders):
         orders.source.produce("orders", value)
     with orders.following() as running:
         orders.wait_until_identical()
-        orders.source.restore(before)
+        orders.restore_source(before)
         for value in "xyz":
             orders.source.produce("orders", value)
         (problem,) = running.summary().problems
@@ -148,7 +148,7 @@ def test_a_restore_between_two_fetches_is_noticed(orders, monkeypatch):
         orders.wait_until_identical()
         is_held.set()
         wait_until(is_waiting.is_set)
-        orders.source.restore(before)
+        orders.restore_source(before)
         for value in "xy":
             orders.source.produce("orders", value)
         is_held.clear()
@@ -177,7 +177,7 @@ def test_compaction_does_not_hide_an_earlier_divergence(pair):
     before = pair.source.snapshot()
     pair.source.produce("orders", "lost", key="a")
     pair.copy()
-    pair.source.restore(before)
+    pair.restore_source(before)
     pair.source.produce("orders", "1", key="b")
     assert pair.run().code == 1
     for value in "23":
