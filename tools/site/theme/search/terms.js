@@ -71,18 +71,17 @@ export function namesOf(text) {
 export const isPair = (term) => term.startsWith("+");
 export const isName = (term) => term.startsWith("=");
 
-const wordsAndNames = (text) => [...termsOf(text), ...namesOf(text)];
 const phrases = (text) => pairsOf(termsOf(text));
-const everything = (text) => [...wordsAndNames(text), ...phrases(text)];
+const everything = (text) => [...termsOf(text), ...namesOf(text), ...phrases(text)];
 
-// What the index takes from each field; search.py describes them. The pairs of all text would more than double its size.
+// What the index takes from each field; search.py describes them.
 const TERMS_OF_FIELD = {
   title: everything,
   above: everything,
   links: everything,
   defined: namesOf,
   quoted: phrases,
-  text: wordsAndNames,
+  text: everything,
 };
 
 export const INDEX_OPTIONS = {
