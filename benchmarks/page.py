@@ -18,6 +18,7 @@ from benchmarks.report import PAGES, ROOT, progress, write_origin
 
 COMMANDS: Final = {
     "sustained": "sustained",
+    "view": "view",
     "handlers": "handlers --rounds 1",
     "stages": "stages",
     "queues": "queues",
