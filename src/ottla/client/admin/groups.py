@@ -34,8 +34,6 @@ from ottla.errors import (
 )
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
-from ottla.protocol.internal.framing import decode_versioned
 from ottla.protocol.messages import share_group_describe, streams_group_describe
 from ottla.protocol.messages.consumer_group_describe import (
     Assignment,
@@ -52,6 +50,8 @@ from ottla.protocol.messages.describe_groups import (
 from ottla.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
 from ottla.protocol.primitives import DecodeError
 lazy from ottla.client.admin.streams_tasks import TaskInputs, task_ids
+lazy from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
+lazy from ottla.protocol.internal.framing import decode_versioned
 lazy from ottla.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 lazy from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
 lazy from ottla.protocol.messages.offset_delete import (

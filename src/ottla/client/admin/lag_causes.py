@@ -17,13 +17,16 @@ from ottla.client.admin.backlog import find_without_records
 from ottla.client.admin.groups import GroupDescription, MemberDescription
 from ottla.client.admin.health import ClusterHealth
 from ottla.client.admin.lag import PartitionLag
-from ottla.client.admin.transactions import TransactionDescription
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import KafkaError
 from ottla.health.report import ReportedProblem
 from ottla.inputs.times import format_time
 from ottla.inputs.wording import some
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+lazy from ottla.client.admin.transactions import TransactionDescription
+
+type _Transaction = TransactionDescription
+"""A `NamedTuple` evaluates the types of its fields. The alias keeps that from running the lazy import."""
 
 MAX_SECONDS: Final = 3.0
 _REBALANCING: Final = ("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling")
@@ -43,7 +46,7 @@ class Cause(NamedTuple):
 
     kind: CauseKind
     text: str
-    transaction: TransactionDescription | None = None
+    transaction: _Transaction | None = None
 
     @property
     def remedy(self) -> str | None:

@@ -35,7 +35,6 @@ from ottla.client.consumer.core import ConsumerCore
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.health import is_unreadable
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
-from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
 from ottla.client.network.cluster_settings import ClusterSettings
@@ -47,6 +46,7 @@ from ottla.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.records.reading import NO_LIMIT
+lazy from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
 lazy from ottla.client.producer.new_record import Outputs
 lazy from ottla.client.producer.producer import Producer
 lazy from ottla.client.worker.batched import Batched

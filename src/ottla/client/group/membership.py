@@ -15,7 +15,6 @@ from typing import Any, Final, Protocol
 
 from ottla.client.arguments.validation import NON_NEGATIVE, POSITIVE_INT32, check_settings
 from ottla.client.errors import silent_seconds_before
-from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
 from ottla.client.group.lease import MemberLease
 from ottla.client.group.offsets import MemberIdentity, OffsetAndMetadata, fetch_committed
@@ -30,6 +29,7 @@ from ottla.errors import (
 )
 from ottla.model import TopicId, TopicPartition
 lazy from ottla.client.group.assignors import ASSIGNORS
+lazy from ottla.client.group.coordinator import CoordinatorLink
 lazy from ottla.client.group.new_partitions import NewPartitions
 lazy from ottla.client.group.unmatched import matches
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ottla.client.errors import raise_error
-from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.network.cluster import Cluster
 from ottla.errors import KafkaError, UnknownTopicId, UnknownTopicOrPartition, error_for_code
 from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
@@ -25,6 +24,7 @@ from ottla.protocol.messages.offset_fetch import (
     OffsetFetchRequestTopics,
     OffsetFetchResponse,
 )
+lazy from ottla.client.group.coordinator import CoordinatorLink
 
 REQUIRE_STABLE_FROM: Final = 7
 BATCHED_GROUPS_FROM: Final = 8

@@ -13,9 +13,8 @@ from typing import Final
 
 import click
 
-from ottla.cli.commands.produce.csv_parser import CsvOptions
 from ottla.cli.commands.produce.file_types import form_of
-from ottla.cli.commands.produce.options import SchemaOptions, csv_options, schema_options
+from ottla.cli.commands.produce.options import CsvOptions, SchemaOptions, csv_options, schema_options
 from ottla.cli.commands.produce.reading import InputReader, regular_size
 from ottla.cli.commands.produce.report import ProduceReport
 from ottla.cli.commands.produce.sending import TopicSender

@@ -14,9 +14,10 @@ from operator import not_
 from typing import BinaryIO, Final
 
 from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line, check_first_row, check_header, check_title
-from ottla.cli.commands.produce.csv_parser import CsvOptions, CsvParser, QuotedEmpty
+from ottla.cli.commands.produce.csv_parser import CsvParser, QuotedEmpty
 from ottla.cli.commands.produce.csv_totals import Totals
 from ottla.cli.commands.produce.input_record import RUN_RECORDS
+from ottla.cli.commands.produce.options import CsvOptions
 from ottla.cli.commands.produce.record_columns import check_record_columns
 from ottla.cli.common.input_lines import read_text_lines, with_start
 from ottla.cli.common.output import Refused, count_text, say

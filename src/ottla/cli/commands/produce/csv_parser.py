@@ -7,18 +7,17 @@ Inside a quoted cell, each line ending becomes LF.
 import csv
 import re
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line
+from ottla.cli.commands.produce.options import CsvOptions
 from ottla.cli.common.input_lines import too_large
 from ottla.cli.common.output import Refused
 from ottla.config.values import INT32_MAX
 from ottla.errors import MessageTooLarge
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.inputs.mistakes import Mistake
-lazy from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line
 
 SEPARATORS: Final = ",;\t|"
 
@@ -36,18 +35,6 @@ class QuotedEmpty(str):
 
 _EMPTY_CELLS: Final = {None: "", "": QuotedEmpty()}
 """Our cells for those that `csv.QUOTE_NOTNULL` gives."""
-
-
-@dataclass(frozen=True, slots=True)
-class CsvOptions:
-    """How to read CSV. None stands for what the file shows."""
-
-    separator: str | None = None
-    skip_lines: int = 0
-    skip_footer: int = 0
-    has_quotes: bool = True
-    columns: Sequence[str] | None = None
-    dropped: Sequence[str] = ()
 
 
 class Parsed(NamedTuple):

@@ -1,15 +1,27 @@
 """The options of `ottla produce` for CSV and for schemas. Each group reaches the command as one argument."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import wraps
 from typing import Any, NamedTuple, cast
 
 import click
 
-from ottla.cli.commands.produce.csv_parser import CsvOptions
 from ottla.cli.common.options import ProtoOptions, proto_options, registry_option, schema_type_option, with_options
 from ottla.cli.common.schema_source import Model, SchemaSource
 lazy from ottla.cli.common.client_config import is_given
+
+
+@dataclass(frozen=True, slots=True)
+class CsvOptions:
+    """How to read CSV. None stands for what the file shows."""
+
+    separator: str | None = None
+    skip_lines: int = 0
+    skip_footer: int = 0
+    has_quotes: bool = True
+    columns: Sequence[str] | None = None
+    dropped: Sequence[str] = ()
 
 
 class SchemaChoice(NamedTuple):

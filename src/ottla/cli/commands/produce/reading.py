@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import BinaryIO, Final
 
-from ottla.cli.commands.produce.csv_parser import CsvOptions
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun, runs_of
 from ottla.cli.commands.produce.json_documents import JsonStart
+from ottla.cli.commands.produce.options import CsvOptions
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.input_lines import read_lines, read_whole, with_start
 from ottla.cli.common.options import BINARY
