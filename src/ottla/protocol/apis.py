@@ -153,6 +153,15 @@ class Api:
     def response(self) -> type[Message]:
         return self._message(self._response_name)
 
+    def response_to(self, request: Message) -> type[Message]:
+        """Return the response class that the sender of this request expects.
+
+        pyfakefs unloads the modules that were first imported under it, and their next import defines new classes. A
+        lazy import keeps the old ones, so the response class must come from the same copy as the request.
+        """
+        found: type[Message] = getattr(type(request).MODULE, self._response_name)
+        return found
+
     def _message(self, name: str) -> type[Message]:
         """The class is not cached: pyfakefs unloads modules, and their next import defines new classes."""
         found: type[Message] | None = getattr(sys.modules.get(self.module), name, None)

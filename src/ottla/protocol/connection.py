@@ -289,12 +289,13 @@ class FrameReader:
 class InFlight:
     """A request awaiting its response."""
 
-    __slots__ = ("api", "api_version", "correlation_id")
+    __slots__ = ("api", "api_version", "correlation_id", "response_type")
 
-    def __init__(self, correlation_id: int, api: Api, api_version: int) -> None:
+    def __init__(self, correlation_id: int, api: Api, api_version: int, response_type: type[Message]) -> None:
         self.correlation_id = correlation_id
         self.api = api
         self.api_version = api_version
+        self.response_type = response_type
 
 
 class ReceivedResponse:
@@ -340,7 +341,8 @@ class ClientConnection:
         parts = encode_request_frame(RequestHeader(api_key, api_version, correlation_id, self._client_id), request)
         self._next_correlation_id = (correlation_id + 1) & 0x7FFFFFFF
         if expects_response:
-            self._in_flight.append(InFlight(correlation_id, API[api_key], api_version))
+            api = API[api_key]
+            self._in_flight.append(InFlight(correlation_id, api, api_version, api.response_to(request)))
         return correlation_id, cast("list[bytes | memoryview]", parts)
 
     def get_buffer(self) -> memoryview:
@@ -380,4 +382,5 @@ class ClientConnection:
         version = in_flight.api_version
         if api.key is ApiKey.API_VERSIONS and bytes(frame[body_at : body_at + 2]) == b"\x00\x23":
             version = 0  # UNSUPPORTED_VERSION is always written in the layout of version 0 (KIP-511)
-        return ReceivedResponse(correlation_id, api.key, version, decode(api.response, version, frame, body_at))
+        message = decode(in_flight.response_type, version, frame, body_at)
+        return ReceivedResponse(correlation_id, api.key, version, message)

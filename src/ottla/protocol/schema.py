@@ -17,7 +17,9 @@ Instances are slotted, take fields by keyword only, compare by value, and keep u
 A type checker sees dataclasses. `codec` encodes and decodes them.
 """
 
+import sys
 from collections.abc import Callable, Sequence
+from types import ModuleType
 from typing import Any, Final, NamedTuple, Protocol, cast, dataclass_transform, overload
 
 from ottla.protocol.filling import set_fields
@@ -308,6 +310,8 @@ class StructType(type):
     """Turns the fields of a declaration into slots, and keeps their specifiers in `SCHEMA`."""
 
     SCHEMA: StructSchema
+    MODULE: ModuleType | None
+    """The module that has declared the class, even if `sys.modules` has since lost it."""
 
     def __new__(
         mcs,
@@ -328,6 +332,7 @@ class StructType(type):
         namespace["__slots__"] = tuple(field.name for field in fields)
         cls = super().__new__(mcs, name, bases, namespace)
         cls.SCHEMA = StructSchema(fields, key, versions, flexible)
+        cls.MODULE = sys.modules.get(cls.__module__)
         return cls
 
     def __init__(cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any], **_: object) -> None:

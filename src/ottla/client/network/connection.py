@@ -295,7 +295,7 @@ class Connection(asyncio.BufferedProtocol):
         self, api_key: ApiKey, request: Message, response_type: type[M], timeout_ms: int | None = None
     ) -> Coroutine[Any, Any, M]:
         """Send a request in the highest common version and return its response."""
-        assert API[api_key].response is response_type
+        assert API[api_key].response_to(request) is response_type
         return cast("Coroutine[Any, Any, M]", as_coroutine(partial(self._call, api_key, request, timeout_ms)))
 
     def _call(self, api_key: ApiKey, request: Message, timeout_ms: int | None) -> asyncio.Future[Message]:
