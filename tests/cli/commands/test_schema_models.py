@@ -18,7 +18,8 @@ MODELS = """
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Annotated, Literal
-from pydantic import BaseModel, Field, field_validator
+from uuid import UUID, uuid4
+from pydantic import BaseModel, Field, SecretStr, field_validator
 
 print("the module is imported")
 
@@ -30,6 +31,27 @@ class Depot(BaseModel):
     @field_validator("depot_id")
     def begins_with_d(cls, text):
         return {"D": text}[text[0]]
+
+class Key(BaseModel):
+    country: str = "Ö"
+    id: str
+
+class Van(BaseModel):
+    id: str
+    is_electric: bool = Field(False, alias="electric")
+    serial: UUID = Field(default_factory=uuid4)
+
+class Hidden(BaseModel):
+    id: str
+    token: SecretStr = SecretStr("none")
+
+class Doubled(BaseModel):
+    id: str
+    size: int = 1
+
+    @field_validator("size")
+    def double(cls, size):
+        return size * 2
 
 class Changed(BaseModel):
     id: int
@@ -82,8 +104,8 @@ def serializers_id(broker, schema, **options):
     ).schema_id
 
 
-def depots(broker):
-    deserializer = RegistryDeserializer(RegistryClient(broker.registry_url), into=model("Depot"))
+def depots(broker, name="Depot"):
+    deserializer = RegistryDeserializer(RegistryClient(broker.registry_url), into=model(name))
     return [tuple(dict(one.value).values()) for one in broker.records("t", value_deserializer=deserializer)]
 
 
@@ -122,6 +144,29 @@ def test_a_csv_file_is_loaded_so_that_the_model_reads_it_back(ottla, ottla_broke
     assert ottla("schemas list --json").out.strip() == "[]"
     assert ottla(line, rows) == (0, "", "")
     assert depots(ottla_broker) == [("D1", "1,5", Decimal("1209.90")), ("D2", "", None)]
+
+
+def test_defaults_are_stored_as_the_serializer_stores_them(ottla, ottla_broker):
+    line = "produce t --input csv --schema parcels.models:Van --key-field id --key-schema parcels.models:Key --quiet"
+    assert ottla(line, "id,electric\nV1,\n").code == 0
+    assert depots(ottla_broker, "Van") == depots(ottla_broker, "Van")  # each reader gets the same serial number
+    ((_, _, serial),) = depots(ottla_broker, "Van")
+    registry = RegistryClient(ottla_broker.registry_url)
+    ottla_broker.produce(
+        "t",
+        {"id": "V1", "serial": serial},
+        key={"id": "V1"},
+        key_serializer=RegistrySerializer(registry, model("Key")),
+        value_serializer=RegistrySerializer(registry, model("Van")),
+    )
+    loaded, sent = ottla_broker.records("t")
+    assert (loaded.key, loaded.value) == (sent.key, sent.value)
+
+
+@pytest.mark.parametrize("name", ["Hidden", "Doubled"])
+def test_a_default_that_would_be_read_back_as_another_value_is_not_stored(ottla, ottla_broker, name):
+    assert ottla(f"produce t --input csv --schema parcels.models:{name} --quiet", "id\nV1\n").code == 0
+    assert depots(ottla_broker, name) == [tuple(dict(model(name)(id="V1")).values())]
 
 
 @pytest.mark.parametrize(

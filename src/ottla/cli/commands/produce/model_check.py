@@ -2,42 +2,66 @@
 
 The schema declares a `Decimal` as any string, and has none of the validators. So input can match the schema although
 the model refuses it, and would then stop every consumer. That is why each record is read back before it is sent.
+
+The model also has defaults, which `RegistrySerializer` stores in the record. They are stored here too. Otherwise SQL
+would find nulls, each consumer would run a `default_factory` for itself, and a key would differ from the application's.
 """
 
+import json
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
 from types import NoneType
 from typing import Any
 
+from pydantic import BaseModel
+
 from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_source import Model
 from ottla.client.registry.pydantic_models.model_types import classes_of, models_of
 from ottla.client.registry.pydantic_models.reader import ModelReader
+from ottla.client.registry.pydantic_models.writer import ModelWriter
 from ottla.client.runtime.foreign_errors import format_error
 from ottla.schemas.model import InvalidValue
 from ottla.schemas.shapes import Kind, Shape
 
 
 def read_back(model: Model, title: str | None, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    """Return a function like `encode` that raises `InvalidValue` for a payload which the model cannot read."""
+    """Return a function like `encode` that adds defaults, and raises `InvalidValue` if the model cannot read it."""
     try:
         reader = ModelReader(model.value)
     except (ValueError, ImportError) as error:
         advice = "to use only its schema, run `ottla schemas register`, and produce with --encode"
         raise Refused(f"{model} cannot read records: {error}; {advice}") from None
 
-    def checked(value: Any) -> bytes:
-        payload = encode(value)
+    writer = ModelWriter(model.value)
+
+    def read(payload: bytes) -> Any:
         try:
-            reader.from_json(title, payload)
+            return reader.from_json(title, payload)
         except InvalidValue:
             raise
         except Exception as error:  # Pydantic passes on most exceptions of a validator
             raise InvalidValue(f"{model} cannot read it: {format_error(error)}") from None
+
+    def checked(value: Any) -> bytes:
+        payload = encode(value)
+        instance = read(payload)
+        if isinstance(value, dict) and _has_defaults(instance):
+            # Some defaults, such as a secret, would not survive in a record. Those are left to the consumer's model.
+            with suppress(InvalidValue):
+                complete = encode({**json.loads(writer.as_json(instance)), **value})
+                if read(complete) == instance:
+                    return complete
         return payload
 
     return checked
+
+
+def _has_defaults(instance: object) -> bool:
+    """Return whether some field was not in the record."""
+    return isinstance(instance, BaseModel) and not instance.model_fields_set.issuperset(type(instance).model_fields)
 
 
 def with_decimals(model: Model, shape: Shape) -> Shape:
