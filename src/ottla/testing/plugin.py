@@ -198,8 +198,11 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     # pyfakefs unloads the modules that were first imported under it, which would leave two copies of our classes.
     fixtures = {name for item in session.items for name in getattr(item, "fixturenames", ())}
     if fixtures.intersection(__all__) and fixtures.intersection(_PYFAKEFS_FIXTURES):
-        for module in ("testing.embedded", "client.sync.consumer", "client.sync.share", "client.config.properties"):
+        for module in ("testing.embedded", "client.sync", "client.config.properties"):
             import_module(f"ottla.{module}")
+    if "pyfakefs" in sys.modules and "ottla.client.sync" in sys.modules:  # which imports its consumers lazily
+        import_module("ottla.client.sync.consumer")
+        import_module("ottla.client.sync.share")
 
 
 @pytest.fixture
