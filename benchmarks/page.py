@@ -24,6 +24,7 @@ COMMANDS: Final = {
     "queues": "queues",
     "tables": "tables --records 100000",
     "commands": "commands",
+    "starts": "starts",
     "groups": "groups --seconds 15",
     "transactions": "transactions --seconds 0.5",
     "share": "share",
