@@ -164,13 +164,13 @@ def main() -> int:
             ended = disturb(postgres, url, arguments.minutes)
         gigabytes, logs = written_gigabytes(cluster.addresses), cluster.printed
         packs = int(postgres.sql("select last_value from public.packs", url))
-    work = {"packs": packs, "compactions": logs.count(": compacted up to"), "backups": len(backups.seconds)}
-    stalls_ms = map(int, re.findall(r"stalled all clients for (\d+) ms", logs))
-    fence_count = logs.count("; dropping all partitions")
-    print(f"written: {gigabytes:.1f} GB; {work}; the backups took {sum(backups.seconds):.0f} s")
-    print(f"longest logged stall of a broker: {max(stalls_ms, default=0)} ms")
-    print(f"times that a broker was not ready for lack of a renewal: {logs.count('not ready: cannot renew')}")
-    print(f"leases that ended: {max(fence_count, sum(ended.values()))}; by phase: {dict(ended)}")
+        # Report inside the block, whose end raises if a broker has logged a traceback.
+        work = {"packs": packs, "compactions": logs.count(": compacted up to"), "backups": len(backups.seconds)}
+        stalls_ms = map(int, re.findall(r"stalled all clients for (\d+) ms", logs))
+        fence_count = logs.count("; dropping all partitions")
+        print(f"written: {gigabytes:.1f} GB; {work}; the backups took {sum(backups.seconds):.0f} s")
+        print(f"longest logged stall of a broker: {max(stalls_ms, default=0)} ms")
+        print(f"leases that ended: {max(fence_count, sum(ended.values()))}; by phase: {dict(ended)}")
     return 1 if fence_count or any(ended.values()) or not all(work.values()) else 0
 
 
