@@ -226,12 +226,13 @@ def test_an_idle_connection_that_went_silent_is_replaced_before_use(postgres, da
         run(proxy.route(database_url), scenario, idle_seconds=0, ping_seconds=0.1)
 
 
-def test_a_stall_during_a_query_is_a_database_error(database_url):
+def test_a_timeout_between_two_steps_of_a_query_is_a_database_error(database_url):
     async def scenario(database):
-        session = database.session()
+        session, loop = database.session(), asyncio.get_running_loop()
         with pytest.raises(DatabaseError, match="no response"):
-            async with session.use(0.05) as connection:
-                asyncio.get_running_loop().call_soon(time.sleep, 0.3)  # the response and the timeout arrive together
+            async with session.use(60) as connection:
+                loop.call_soon(time.sleep, 0.3)  # the first response and the timeout arrive together
+                loop.call_later(0.1, session.interrupt, "no response")
                 await connection.fetch("select $1::uuid[]", [])
         assert await query(session) == 1
 
