@@ -73,7 +73,7 @@ def write(addresses: str, topic: str, records_per_second: float) -> None:
     for number in itertools.count():
         try:
             producer.produce(topic, value, b"%d" % (number % KEYS))
-        except BufferError:
+        except BufferError:  # the database is stalled; these records are only load, so one may be left out
             time.sleep(0.05)
         producer.poll(0)
         if number % BURST_RECORDS == 0:

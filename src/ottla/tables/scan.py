@@ -175,7 +175,7 @@ class TopicScan:
     # ---- the inferred types
 
     def _infer(self) -> None:
-        """Infer the types anew. If the user has asked for them, they come from all rows, and never change in a read."""
+        """Infer the types. If the user has asked for that, they come from all rows, so no later row changes them."""
         if self.options.infer_types and count(self.ranges):
             while True:
                 try:
