@@ -34,7 +34,6 @@ from ottla.errors import (
 )
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages import share_group_describe, streams_group_describe
 from ottla.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
@@ -47,13 +46,14 @@ from ottla.protocol.messages.describe_groups import (
     DescribeGroupsRequest,
     DescribeGroupsResponse,
 )
-from ottla.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
 from ottla.protocol.primitives import DecodeError
 lazy from ottla.client.admin.streams_tasks import TaskInputs, task_ids
 lazy from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
 lazy from ottla.protocol.internal.framing import decode_versioned
+lazy from ottla.protocol.messages import share_group_describe, streams_group_describe
 lazy from ottla.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 lazy from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
+lazy from ottla.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
 lazy from ottla.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
@@ -81,6 +81,8 @@ STATES: Final = (
 )
 TYPES: Final = ("classic", "consumer", "share", "streams")
 GROUPS_AT_ONCE: Final = 32
+_OTHER_TYPE: Final = (GroupIdNotFound, UnsupportedVersion)
+"""The errors for a group of another type than was asked for, and for a broker that lacks this type."""
 
 
 class GroupListing(NamedTuple):
@@ -176,12 +178,21 @@ class Groups:
     async def _describe(self, group_id: str) -> GroupDescription | KafkaError:
         link = CoordinatorLink(self._cluster, group_id)
         try:
-            for describe in (self._describe_consumer, self._describe_share, self._describe_streams):
-                with suppress(GroupIdNotFound, UnsupportedVersion):  # another type, or a broker without this one
-                    return await describe(link)
-            return await self._describe_classic(link)
+            return await self._describe_any_type(link)
         except KafkaError as error:
             return error
+
+    async def _describe_any_type(self, link: CoordinatorLink) -> GroupDescription:
+        """Each type of group has a request of its own, so ask for the common types first."""
+        with suppress(*_OTHER_TYPE):
+            return await self._describe_consumer(link)
+        try:
+            return await self._describe_classic(link)
+        except GroupIdNotFound:
+            for describe in (self._describe_share, self._describe_streams):
+                with suppress(*_OTHER_TYPE):
+                    return await describe(link)
+            raise
 
     async def _describe_consumer(self, link: CoordinatorLink) -> GroupDescription:
         request = ConsumerGroupDescribeRequest(group_ids=[link.key])
