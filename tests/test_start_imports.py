@@ -20,6 +20,7 @@ SEND_ONE_RECORD = "from ottla.client import sync\nwith sync.Producer(ADDRESS) as
 
 NEVER_NEEDED = {"difflib", "hashlib", "httpx", "ipaddress", "rich", "ottla.broker", "ottla.schemas.json_text"}
 PRODUCER, CONSUMER, WORKER = "ottla.client.producer.producer", "ottla.client.consumer", "ottla.client.worker.worker"
+SHARE_GROUP_MESSAGES, CSV_INPUT = "ottla.protocol.messages.share_group_describe", "ottla.cli.commands.produce.csv_input"
 
 PRINT_LATER_IMPORTS = """
 import os, sys
@@ -76,8 +77,8 @@ def own(modules):
     ("program", "most_modules", "unwanted"),
     [
         (command("topics list"), 115, {PRODUCER, CONSUMER, "ottla.client.admin.groups", "ottla.client.admin.rules"}),
-        (command("groups describe g"), 170, {PRODUCER, "ottla.client.admin.impact", "ottla.client.admin.replicas"}),
-        (command("produce t"), 170, {CONSUMER, "ottla.client.group", "ottla.cli.commands.produce.csv_input"}),
+        (command("groups describe g"), 160, {PRODUCER, "ottla.client.admin.impact", SHARE_GROUP_MESSAGES}),
+        (command("produce t"), 155, {CONSUMER, "ottla.client.group", "ottla.client.admin.rules", CSV_INPUT}),
         (command("consume t --count 1"), 185, {PRODUCER, WORKER, "ottla.client.admin"}),
         (SEND_ONE_RECORD, 115, {CONSUMER, "click", "decimal", "ottla.client.admin", "ottla.client.group"}),
     ],

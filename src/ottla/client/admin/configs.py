@@ -6,7 +6,7 @@ from enum import IntEnum
 from typing import Literal, NamedTuple, Self
 
 from ottla.protocol.messages.describe_configs import DescribeConfigsResource, DescribeConfigsResult
-from ottla.protocol.messages.incremental_alter_configs import AlterableConfig, AlterConfigsResource
+lazy from ottla.protocol.messages.incremental_alter_configs import AlterableConfig, AlterConfigsResource
 
 type ConfigValue = str | None
 """None resets a setting to its default."""

@@ -13,13 +13,14 @@ lazy from decimal import Decimal
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.controller import only
+from ottla.client.admin.internal_topics import harm_if_internal
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.config.unexpanded import is_unexpanded
 from ottla.config.validators import PLAUSIBLE_LIMIT_BYTES
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.inputs.doubts import Doubts, Refusal, doubt, doubt_unless_forced, one_value_each
-from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
+from ottla.model import SHARE_GROUP_STATE_TOPIC
 lazy from ottla.acls import Acl, Permission
 lazy from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 lazy from ottla.client.security.sasl import SaslPlain, SaslScram
@@ -51,13 +52,6 @@ _UNITS_MS: Final = {
         ("w week weeks", 604_800_000),
     )
     for spelling in spellings.split()
-}
-
-_INTERNAL_STATE: Final = {
-    OFFSETS_TOPIC: "committed offsets",
-    TRANSACTION_TOPIC: "the state of transactions",
-    SHARE_GROUP_STATE_TOPIC: "the state of share groups",
-    "_schemas": "the registry's schemas, which records need to be decoded",
 }
 
 
@@ -150,13 +144,6 @@ def check_password(password: str) -> None:
         raise Refusal(f"the password must be one line of UTF-8 text with 1 to {MAX_PASSWORD_BYTES} bytes")
     if is_unexpanded(password):
         raise Refusal("the password is a variable that was not expanded; give the password itself")
-
-
-def harm_if_internal(topic: str, action: str) -> str | None:
-    """Return what an action such as "deleting" can lose, if the topic is an internal one."""
-    if topic not in _INTERNAL_STATE:
-        return None
-    return f"{topic} is an internal topic: {action} it can lose {_INTERNAL_STATE[topic]}"
 
 
 def check_not_internal(topic: str, action: str) -> None:

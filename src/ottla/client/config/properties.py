@@ -22,7 +22,6 @@ from ottla.client.arguments.validation import conform
 from ottla.client.config.property_rules import REGISTRY_PREFIX, missing_protocol, superseded_by, why_unused
 from ottla.client.network.cluster_settings import MIN_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.network.metadata import parse_bootstrap
-from ottla.client.partitioner import KEY_PLACEMENTS
 from ottla.config.java_classes import reject_custom_class
 from ottla.config.properties import read_properties
 from ottla.config.redaction import STRAY_LINE, may_be_secret, placeholder_warnings
@@ -33,6 +32,7 @@ lazy from ottla.client.config.registry import apply_access
 lazy from ottla.client.config.security import apply_security
 lazy from ottla.client.consumer.fetch_settings import FetchSettings
 lazy from ottla.client.group.membership import GroupSettings
+lazy from ottla.client.partitioner import KEY_PLACEMENTS
 lazy from ottla.client.producer.producer import ProducerSettings
 lazy from ottla.client.registry.client import RegistryClient
 lazy from ottla.client.registry.settings import RegistrySettings, parse_urls
@@ -109,6 +109,10 @@ def _offset_reset(text: str) -> str:
     policy = _LIBRDKAFKA_RESETS.get(text, text)
     OffsetReset(policy, lambda: 0)  # validates the policy
     return policy
+
+
+def _partitioner(text: str) -> object:
+    return _choice(*KEY_PLACEMENTS)(text)
 
 
 def _assignors(text: str) -> tuple[str, ...]:
@@ -207,7 +211,7 @@ _KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "max.block.ms": Property("producer", _integer(0, INT64_MAX)),
     "max.in.flight.requests.per.connection": Property("producer", _integer(1), "max_in_flight", ("max.in.flight",)),
     "max.request.size": Property("producer", _integer(1), aliases=("message.max.bytes",)),
-    "partitioner": Property("producer", _choice(*KEY_PLACEMENTS)),
+    "partitioner": Property("producer", _partitioner),
     "transactional.id": Property("producer", lambda text: text or None),
     "transaction.timeout.ms": Property("producer", _integer(1)),
     "auto.offset.reset": Property("fetch", _offset_reset),

@@ -14,7 +14,7 @@ from ottla.inputs.doubts import is_strict
 lazy from ottla.cli.commands.erase.erasure import Erasure
 lazy from ottla.cli.commands.erase.keys import MAX_SIMILAR, Keys, key_name
 lazy from ottla.cli.commands.erase.likeness import key_text
-lazy from ottla.client.admin.rules import harm_if_internal
+lazy from ottla.client.admin.internal_topics import harm_if_internal
 lazy from ottla.client.producer.producer import Producer, ProducerSettings
 lazy from ottla.mirror.side import Side
 

@@ -33,7 +33,7 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import DONE, code_of, run, say
 from ottla.cli.common.progress import no_progress, transfer_progress
-from ottla.client.admin.rules import harm_if_internal
+from ottla.client.admin.internal_topics import harm_if_internal
 from ottla.client.producer.producer import ACKS
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import confirm_by_name, doubt
