@@ -69,6 +69,11 @@ def test_a_field_that_is_absent_cast_or_only_grouped_is_not_ordered(text):
         (["2026-05-04", "0000-00-00", "2026-05-05"], "0000-00-00", "--on-error column --type x=timestamp "),
         (["2026-05-04T12:00Z", "2026-05-04T11:00"], "2026-05-04T11:00", "--type x=timestamptz"),
         (["$9.50", "$120.00"], "$9.50", "in a cast"),
+        (["-", "12%", "45%"], "12%", "in a cast"),
+        (["3/21/22", "TBD", "11/25/47"], "3/21/22", "--time-format '%m/%d/%y', where %y is a year from 1969 to 2068"),
+        (["-", "?", "x", "y", "(40.00)", *"123456"], "(40.00)", "--on-error column --type x=double"),
+        (["9:30", "TBD", "10:00"], "TBD", "try_cast(NAME as time)"),
+        (["<1", "<2"], "<1", "--on-error column --type x=double"),
     ],
 )
 def test_the_stop_shows_the_cell_and_the_option_that_decides(ask, warned, values, cell, option):

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -456,6 +457,25 @@ def test_the_advice_on_a_row_of_units_keeps_the_values_of_other_fields(ottla, ot
     command = ("sql", "select max(power) a, sum(price) b from panels", "--csv", "--strict", "--sample", "1", *given)
     advice = re.search(r"--on-error column( --\S+ \S+)*", ottla(*command).err)[0]
     assert ottla(*command, *advice.split()) == (0, "a,b\n200.0,42.50\n", "")
+
+
+@pytest.mark.parametrize(
+    ("cells", "highest"),
+    [
+        (["950.25", "-", "1,200", "80"], "1200.0"),
+        (["<0.5", "1,200.5", "80"], "1200.5"),
+        (["TBD", "Jan 5 2020", "Feb 7 2021"], "2021-02-07"),
+        (["TBD", "25/12/2020", "01/02/2021"], "2021-02-01"),
+        (["3/21/22", "TBD", "11/25/22"], "2022-11-25"),
+    ],
+)
+def test_following_each_advice_makes_only_the_cell_null_that_it_shows(ottla, ottla_broker, cells, highest):
+    for cell in cells:
+        ottla_broker.produce("sales", json.dumps({"x": cell}))
+    command = ["sql", "select count(x) n, max(x) highest from sales", "--csv", "--strict"]
+    for _ in ("the notation", "the stray cell"):
+        command += shlex.split(re.search(r"add (--.*?)(, where| \(to compare)", ottla(*command).err)[1])
+    assert ottla(*command).out.startswith(f"n,highest\n{len(cells) - 1},{highest}")
 
 
 def test_an_export_is_read_by_duckdb_and_replaces_a_file_only_on_request(ottla):
