@@ -72,7 +72,10 @@ def test_a_field_that_is_absent_cast_or_only_grouped_is_not_ordered(text):
         (["-", "12%", "45%"], "12%", "in a cast"),
         (["3/21/22", "TBD", "11/25/47"], "3/21/22", "--time-format '%m/%d/%y', where %y is a year from 1969 to 2068"),
         (["-", "?", "x", "y", "(40.00)", *"123456"], "(40.00)", "--on-error column --type x=double"),
-        (["9:30", "TBD", "10:00"], "TBD", "try_cast(NAME as time)"),
+        (["9:30", "TBD", "10:00"], "TBD", "convert them in the query"),
+        (["25/12/2020", "31/02/2020", "-", "01/02/2021"], "31/02/2020", "convert them in the query"),
+        (["9", "3/44/27", "100"], "3/44/27", "convert them in the query"),
+        (["1:30", "25:10", "2:00"], "25:10", "convert them in the query"),
         (["<1", "<2"], "<1", "--on-error column --type x=double"),
     ],
 )
@@ -84,7 +87,10 @@ def test_the_stop_shows_the_cell_and_the_option_that_decides(ask, warned, values
     assert repr(cell) in str(raised.value)
 
 
-@pytest.mark.parametrize("values", [["01067", "9"], ["01234", "12345", "SW1"], ["tea", "cake", 7], ["Yes", "no"]])
+@pytest.mark.parametrize(
+    "values",
+    [["01067", "9"], ["01234", "12345", "SW1"], ["tea", "cake", 7], ["Yes", "no"], ["3/14/27", "12/40/18", "1/02/03"]],
+)
 def test_codes_and_words_are_simply_text(ask, warned, values):
     assert (ask(cells(*values), "select max(x) from t"), warned) == ([[max(map(str, values))]], [])
 

@@ -19,18 +19,17 @@ from ottla.tables.errors import Path
 from ottla.tables.notation import Notation
 from ottla.tables.notation_search import NotationSearch
 from ottla.tables.printing import matching
-from ottla.tables.string_types import Rules, StringInference, are_numbers, distinct_values
+from ottla.tables.string_types import Rules, StringInference, are_numbers, distinct_values, look_like_timestamps
 
 _NUMERAL: Final = r"[+-]?(\d*[.,]?\d+([eE][+-]?\d+)?|\d{1,3}((,\d{3})+(\.\d+)?|(\.\d{3})+,\d+))"
 """With either decimal mark, such as `+3`, `9,9`, `1e-3` or `1,234.50`."""
 _WITH_UNIT: Final = r"[+-]?(\p{Sc} ?-?\d[\d.,]*|[A-Z]{3} -?\d[\d.,]*[.,]\d\d|\d[\d.,]*( ?%| ?\p{Sc}| \pL{1,3}))"
 """Such as `$9.50`, `CHF 9.50`, `12 %` or `3 kg`. Without its cents, `INV 950` is taken for a code."""
-_DATE: Final = (
-    r"(\d{4}[-/]\d\d?[-/]\d\d?|\d\d?[-/.]\d\d?[-/.]\d{4}|\d\d?/\d\d?/\d\d"
-    r"|\pL{3,9} \d\d?,? \d{4}|\d\d?[- ]\pL{3,9}[- ]\d{4})"
-)
+_DATE: Final = r"(\d{4}[-/]\d\d?[-/]\d\d?|\d\d?[-/.]\d\d?[-/.]\d{4}|\pL{3,9} \d\d?,? \d{4}|\d\d?[- ]\pL{3,9}[- ]\d{4})"
+_SHORT_DATE: Final = r"\d\d?/\d\d?/\d\d"
+"""Codes have this form too, so such cells count as dates only if one format reads them all."""
 _TIME: Final = rf"({_DATE}[T ])?\d?\d:\d\d[\d:.,+\- APMZUTC]*|{_DATE}"
-_VALUE: Final = f"^({_NUMERAL}|{_WITH_UNIT}|{_TIME})$"
+_VALUE: Final = f"^({_NUMERAL}|{_WITH_UNIT}|{_TIME}|{_SHORT_DATE})$"
 _BOUND: Final = f"^[<>≤≥]=? ?{_NUMERAL}$"
 """As in `<0.5`. A laboratory may report most of its measurements so."""
 _SHOWN_CHARACTERS: Final = 40
@@ -53,7 +52,7 @@ class DoubtfulText:
         """The value at which the values lost their last type other than text."""
         self._strays: list[str] = []
         self._lengths: set[int] = set()
-        self._are_digits = self._are_unsigned_whole = True
+        self._are_digits = self._are_unsigned_whole = self._are_iso_timestamps = self._are_short_dates = True
         self._has_code = False
 
     def add(self, texts: pa.Array) -> None:
@@ -73,6 +72,8 @@ class DoubtfulText:
         self._example = max([self._example, *values[:100].to_pylist()], key=len)
         self._has_code |= matching(values, r"^[+0]\d+$").true_count > 0
         self._are_unsigned_whole &= matching(counted, r"^\+?\d+$").false_count == 0
+        self._are_iso_timestamps &= look_like_timestamps(values)
+        self._are_short_dates &= matching(values, f"^{_SHORT_DATE}$").false_count == 0
         self._are_digits &= pc.ascii_is_decimal(cells).false_count == 0
         self._lengths.update(pc.unique(pc.binary_length(values)).to_pylist())
 
@@ -102,6 +103,8 @@ class DoubtfulText:
 
     @property
     def is_doubtful(self) -> bool:
+        if self._example and self._are_short_dates and not self._notations_of_values.found:
+            return False
         are_mostly_values = self._values > 0 or self._distinct_values > 0
         return not self.are_codes and (are_mostly_values or bool(self._notations_of_all.found))
 
@@ -128,10 +131,11 @@ class DoubtfulText:
                 )
             if _is(cell, _NUMERAL):
                 return f"of the spelling of {_shown(cell)}; for numbers, add {self._conversion()}"
-        lost = ", ".join(map(_shown, self._strays if are_readable else [cell, *self._strays]))
-        if pa.types.is_time(reading.type):  # which --type does not have
-            return f"of {lost}; to read such cells as null, write try_cast(NAME as time)"
-        return f"of {lost}; to read such cells as null, add --on-error column {self._conversion()}"
+        causes = ", ".join(map(_shown, self._strays if are_readable else [cell, *self._strays]))
+        if self._are_iso_timestamps or (are_readable and not pa.types.is_time(reading.type)):
+            conversion = f"--on-error column {self._conversion()}"
+            return f"of {causes}; to read all cells that are no plain numbers or times as null, add {conversion}"
+        return f"of {causes}; no option reads its other cells, so convert them in the query, as with strptime"
 
     def _conversion(self) -> str:
         if _is(self._example, _TIME) or pa.types.is_temporal(self._inference.reading.type):

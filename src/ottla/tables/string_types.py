@@ -185,6 +185,11 @@ def are_numbers(values: pa.Array) -> bool:
     return _match_all(values, _NUMBER)
 
 
+def look_like_timestamps(values: pa.Array) -> bool:
+    """Return whether all strings have the usual spelling of a date or a timestamp, even if the calendar lacks one."""
+    return _match_all(values, _TIMESTAMP)
+
+
 def fitting(readings: list[Reading], values: pa.Array) -> list[Reading]:
     """Return those readings of booleans and times that all strings have."""
     matched = {pattern for pattern in set(map(_PATTERNS.__getitem__, readings)) if _match_all(values, pattern)}
