@@ -95,7 +95,6 @@ B --list
 B --list --create
 B --lis
 B -x --list
-B --zookeeper zookeeper:2181 --list
 B
 --list
 --help
@@ -107,6 +106,7 @@ B --create --topic ''
 B --describe --topic-id x
 B --list --command-config missing.properties
 --list --bootstrap-server localhost:x
+B --zookeeper zookeeper:2181 --list
 """
 
 

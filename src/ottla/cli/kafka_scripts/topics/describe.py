@@ -24,8 +24,7 @@ async def print_topics(admin: Admin, topics: Sequence[TopicInfo], arguments: Arg
         moves = await admin.replicas.reassignments()
     filters = {name for name in PARTITION_FILTERS if name in arguments}
     only_overrides = "topics-with-overrides" in arguments
-    copied = _in_hash_order(by_name, 1 << (len(by_name) * 4 // 3).bit_length())  # Kafka passes them through two maps
-    for name in _in_hash_order(copied, 1):
+    for name in _in_hash_order(by_name, 1):
         topic, entries = by_name[name], configs[ConfigResource.topic(name)]
         if isinstance(entries, KafkaError):
             raise entries
