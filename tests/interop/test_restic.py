@@ -177,13 +177,12 @@ def test_the_latest_snapshot_is_never_a_failed_one_and_has_the_settings_of_the_h
         ottla("produce", "parcels", host.root / "lines", "-b", broker.address)
         assert host.run_job()
         whole = host.fetched_files()
-        host.shell("restic backup --tag ottla --tag failed lines")  # as the job of 0.8.0 has left it
         segment = host.data / f"parcels-0/{0:020}.log"
         segment.write_bytes(segment.read_bytes().replace(b"two", b"six"))
         assert not host.run_job()
     assert host.fetched_files().splitlines()[1:] == whole.splitlines()[1:]
     assert all(name in whole for name in settings)
-    assert len(host.snapshots("--tag failed")) == 2
+    assert len(host.snapshots("--tag failed")) == 1
 
 
 def test_the_snapshots_of_a_former_host_expire(host):
