@@ -81,7 +81,7 @@ class UpgradeStep(NamedTuple):
     replacement: str
 
 
-UPGRADE_STEPS = [UpgradeStep("`16.0` is printed as `16.00`", r"cake,16\.0\ntea,5\.5\n", "cake,16.00\ntea,5.50\n")]
+UPGRADE_STEPS = []
 
 
 def code_of(page):
