@@ -27,20 +27,20 @@ import tomllib  # Python 3.10 lacks it
 
 COMPILED: Final = (
     # Globs below src/ottla; each must match. Package initializers are never compiled.
-    "clock.py",
+    "common/clock.py",
     "engine.py",
-    "health/waits.py",
-    "records/*.py",
-    "protocol/apis.py",
-    "protocol/filling.py",
-    "protocol/primitives.py",
-    "protocol/plans.py",
-    "protocol/codec.py",
-    "protocol/headers.py",
-    "protocol/produce_frame.py",
-    "protocol/connection.py",
-    "protocol/flat/*.py",
-    "protocol/internal/stored_offset.py",
+    "common/health/waits.py",
+    "common/records/*.py",
+    "common/protocol/apis.py",
+    "common/protocol/filling.py",
+    "common/protocol/primitives.py",
+    "common/protocol/plans.py",
+    "common/protocol/codec.py",
+    "common/protocol/headers.py",
+    "common/protocol/produce_frame.py",
+    "common/protocol/connection.py",
+    "common/protocol/flat/*.py",
+    "common/protocol/internal/stored_offset.py",
     "storage/cleanup/compaction.py",
     "storage/cleanup/compaction_filter.py",
     "storage/cleanup/offset_map.py",
@@ -69,7 +69,7 @@ COMPILED: Final = (
     "storage/log/txn_index.py",
     "storage/log/write_guard.py",
     "storage/manager.py",
-    "schemas/avro/decoder.py",
+    "common/schemas/avro/decoder.py",
     "broker/broker.py",
     "broker/expected_retries.py",
     "broker/fetch/*.py",
@@ -179,13 +179,14 @@ def compiled_sources(patterns: Sequence[str] = COMPILED) -> list[str]:
 
 
 def libraries(sources: Sequence[str]) -> list[tuple[list[str], str | None]]:
-    """Group the sources into one library per top-level package.
+    """Group the sources into one library per package, such as `client` or `server/storage`.
 
     Calls within a library are direct. Libraries compile in parallel, and again only when they have changed.
     """
     packages: dict[str, list[str]] = {}
     for source in sources:
-        package = Path(source).relative_to(PACKAGE).parts[0].removesuffix(".py")
+        folder, part, *_ = (*Path(source).relative_to(PACKAGE).with_suffix("").parts, "")
+        package = part if folder in ("common", "server") else folder
         # A library lies beside the package, not in it, because mypyc derives each module's path from the library's.
         packages.setdefault(f"_ottla_{SHARED_LIBRARIES.get(package, package)}", []).append(source)
     return [(files, name) for name, files in packages.items()]
@@ -307,7 +308,7 @@ class BuildExtensionsOrNone(build_ext):
         if extension.name in names:
             number = names.index(extension.name) + 1
             package = extension.name.removeprefix("_ottla_").removesuffix("__mypyc")
-            announce(f"compiling ottla.{package} ({number} of {len(names)})")
+            announce(f"compiling {package} ({number} of {len(names)})")
         super().build_extension(extension)
 
     def run(self) -> None:

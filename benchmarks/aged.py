@@ -32,8 +32,8 @@ from benchmarks.report import KAFKA, Sheet, progress, publish
 from benchmarks.systems import System, available
 from benchmarks.target import LoadFailed
 from benchmarks.wire import TIMEOUT_S, Connection, Frame, check_produced, fetch_request, produce_request
+from ottla.common.records.hashing import coordinator_partition, share_partition_key
 from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, format_uuid
-from ottla.records.hashing import coordinator_partition, share_partition_key
 from tests.support import wire
 from tests.support.batches import batch
 from tests.support.ports import find_free_port

@@ -34,7 +34,7 @@ from benchmarks.rounds import Comparison, Load
 from benchmarks.stalls import measure_stalls
 from benchmarks.systems import SYSTEMS, Unavailable, available, check_compiled, prepare_loadgen
 from benchmarks.target import Target, started
-from ottla.system.system import raise_descriptor_limit
+from ottla.common.system.system import raise_descriptor_limit
 
 BROKERS: Final = ("kafka", "ottla-os", "ottla")
 PEER_SYSTEM: Final = "noida"

@@ -25,8 +25,8 @@ from benchmarks.report import Sheet, publish
 from benchmarks.systems import SYSTEMS, ottla_program, prepare_loadgen
 from benchmarks.target import Target
 from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
 from ottla.testing.cluster import running_broker
 from tests.support.ports import find_free_port
 

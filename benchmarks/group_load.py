@@ -20,14 +20,14 @@ from typing import Any, Final, cast
 
 import uvloop
 
-from ottla.protocol.apis import API
-from ottla.protocol.codec import decode, encode
-from ottla.protocol.headers import RequestHeader, decode_response_header, encode_request_header
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
-from ottla.protocol.schema import Message
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.codec import decode, encode
+from ottla.common.protocol.headers import RequestHeader, decode_response_header, encode_request_header
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from ottla.common.protocol.schema import Message
 
 HEARTBEAT_SECONDS: Final = 3.0
 SESSION_TIMEOUT_MS: Final = 10_000

@@ -22,19 +22,19 @@ from benchmarks.group_load import Connection, connect, run_load
 from benchmarks.processes import Running, running
 from benchmarks.report import Sheet, describe_machine, page_of, write_into
 from benchmarks.systems import System, available
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.offset_commit import (
+from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.messages.offset_fetch import (
+from ottla.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
 )
-from ottla.records.hashing import coordinator_partition
+from ottla.common.records.hashing import coordinator_partition
 from tests.support.ports import find_free_port
 
 SHARDS: Final = 50

@@ -15,8 +15,8 @@ from typing import Final
 from benchmarks.rounds import STALL_SECONDS, Load, Run, Sample, repeat
 from benchmarks.target import LoadFailed, Target
 from benchmarks.wire import Connection, Frame, check_produced, fetch_request, produce_request
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.records.batch import RecordBatch
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.records.batch import RecordBatch
 
 SIZE: Final = 10_000
 TOPIC_PARTITIONS: Final = 100

@@ -19,10 +19,10 @@ from benchmarks.processes import Running, running
 from benchmarks.report import Sheet, progress, publish
 from ottla.client import ProducerSettings
 from ottla.client.sync import Admin, Producer
+from ottla.common.schemas.wire import guid_of
 from ottla.registry.model import Content, Version
 from ottla.registry.storage.records import put_version
 from ottla.registry.storage.topic import TOPIC
-from ottla.schemas.wire import guid_of
 from tests.support.process import OTTLA, started
 
 SIZES: Final = (100, 10_000)

@@ -16,7 +16,7 @@ from benchmarks.target import LoadFailed, Target, own_broker
 from benchmarks.wire import Connection, Frame, fetch_request, produce_request
 from ottla.client import TopicPartition, sync
 from ottla.client.requests.results import all_or_raise
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.support.share import build
 
 TOPIC: Final = "orders"

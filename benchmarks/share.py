@@ -17,9 +17,14 @@ from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S, Connection, Frame, check_produced, produce_request
 from ottla.client.errors import raise_error
 from ottla.client.sync import Admin
+from ottla.common.protocol.messages.share_fetch import (
+    AcknowledgementBatch,
+    FetchPartition,
+    FetchTopic,
+    ShareFetchRequest,
+)
+from ottla.common.records.builder import BatchBuilder
 from ottla.model import AcknowledgeType, TopicPartition
-from ottla.protocol.messages.share_fetch import AcknowledgementBatch, FetchPartition, FetchTopic, ShareFetchRequest
-from ottla.records.builder import BatchBuilder
 
 MEMBERS: Final = 4
 JVM_WARM_UP_ROUNDS: Final = 10

@@ -27,10 +27,10 @@ from benchmarks.target import LoadFailed, Target, own_broker
 from benchmarks.wire import TIMEOUT_S, Connection, Frame, fetch_request, produce_request
 from ottla.client import sync
 from ottla.client.requests.results import all_or_raise
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.messages.streams_group_heartbeat import Subtopology, TopicInfo, Topology
+from ottla.common.records.compression import Codec
 from ottla.model import EARLIEST_TIMESTAMP, MAX_TIMESTAMP, TopicPartition
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.streams_group_heartbeat import Subtopology, TopicInfo, Topology
-from ottla.records.compression import Codec
 from tests.support import wire
 from tests.support.batches import batch
 from tests.support.group_wire import subscription

@@ -13,8 +13,8 @@ from typing import Final
 from benchmarks.processes import Running, running
 from benchmarks.systems import System, prepare_loadgen
 from benchmarks.wire import TIMEOUT_S, Connection, fetch_request
+from ottla.common.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from ottla.errors import TopicAlreadyExists
-from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from tests.support.ports import find_free_port
 
 READY_TIMEOUT_S: Final = 150

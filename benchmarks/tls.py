@@ -23,7 +23,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from benchmarks.processes import Running, running
 from benchmarks.report import KAFKA, Sheet, publish
 from benchmarks.systems import SYSTEMS
-from ottla.security.development import create_setup
+from ottla.common.security.development import create_setup
 from tests.support.ports import find_free_port
 
 OTTLA: Final = str(Path(sys.executable).with_name("ottla"))

@@ -25,15 +25,15 @@ from benchmarks.rounds import Comparison, Load, Run, Sample, repeat
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S, Connection, Frame
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnTopic
+from ottla.common.protocol.messages.end_txn import EndTxnRequest
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla.common.protocol.messages.list_transactions import ListTransactionsRequest
+from ottla.common.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla.common.records.builder import BatchBuilder
 from ottla.errors import error_for_code
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnTopic
-from ottla.protocol.messages.end_txn import EndTxnRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.list_transactions import ListTransactionsRequest
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.records.builder import BatchBuilder
 
 TOPIC: Final = "transactions"
 RECORDS_BY_PARTITION: Final = (4, 3, 3)

@@ -5,12 +5,12 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, Self, cast
 
-from ottla.protocol.apis import API
-from ottla.protocol.codec import Message, decode
-from ottla.protocol.headers import RequestHeader, decode_response_header, encode_request_frame
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.records.builder import BatchBuilder
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.codec import Message, decode
+from ottla.common.protocol.headers import RequestHeader, decode_response_header, encode_request_frame
+from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla.common.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla.common.records.builder import BatchBuilder
 
 TIMEOUT_S: Final = 180
 

@@ -84,7 +84,7 @@ def stall_warnings(monkeypatch):
 @pytest.fixture
 def tiny_caps(monkeypatch):
     """Let brokers in this process accept a size cap of a few bytes."""
-    monkeypatch.setattr("ottla.config.validators.PLAUSIBLE_LIMIT_BYTES", 0)
+    monkeypatch.setattr("ottla.common.config.validators.PLAUSIBLE_LIMIT_BYTES", 0)
 
 
 @pytest.fixture

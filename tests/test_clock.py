@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from ottla.clock import COMPACT_ABOVE, SystemClock, Timers
+from ottla.common.clock import COMPACT_ABOVE, SystemClock, Timers
 from ottla.testing.clock import ManualClock
 
 

@@ -10,8 +10,8 @@ from contextlib import suppress
 import pytest
 
 from ottla import launcher
-from ottla.health.health import Health
-from ottla.system import child_watchdog
+from ottla.common.health.health import Health
+from ottla.common.system import child_watchdog
 from ottla.web import supervisor
 from tests.support.polling import until
 

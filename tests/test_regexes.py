@@ -6,9 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from ottla.regexes.engines import compile_regex
-from ottla.regexes.translation import InvalidPattern
-from ottla.schemas.json_schema import patterns
+from ottla.common.regexes.engines import compile_regex
+from ottla.common.regexes.translation import InvalidPattern
+from ottla.common.schemas.json_schema import patterns
 
 PIECES = (
     *"aab1A-.é ]}{,&~#|()[^$*+?\\",

@@ -18,9 +18,12 @@ pytestmark = pytest.mark.slow
 LIST_AT_EXIT = "import atexit, sys; atexit.register(lambda: print('\\nmodules:', *sys.modules))\n"
 SEND_ONE_RECORD = "from ottla.client import sync\nwith sync.Producer(ADDRESS) as producer: producer.send('t', b'x')"
 
-NEVER_NEEDED = {"difflib", "hashlib", "httpx", "ipaddress", "rich", "ottla.broker", "ottla.schemas.json_text"}
+NEVER_NEEDED = {"difflib", "hashlib", "httpx", "ipaddress", "rich", "ottla.broker", "ottla.common.schemas.json_text"}
 PRODUCER, CONSUMER, WORKER = "ottla.client.producer.producer", "ottla.client.consumer", "ottla.client.worker.worker"
-SHARE_GROUP_MESSAGES, CSV_INPUT = "ottla.protocol.messages.share_group_describe", "ottla.cli.commands.produce.csv_input"
+SHARE_GROUP_MESSAGES, CSV_INPUT = (
+    "ottla.common.protocol.messages.share_group_describe",
+    "ottla.cli.commands.produce.csv_input",
+)
 
 PRINT_LATER_IMPORTS = """
 import os, sys

@@ -1,4 +1,4 @@
-"""Generate the codecs of the hot APIs in `ottla/protocol/flat/`: `python -m tools.flatten`.
+"""Generate the codecs of the hot APIs in `ottla/common/protocol/flat/`: `python -m tools.flatten`.
 
 They are equivalent to `plans.StructCodec`, but access attributes and compare versions directly, which mypyc compiles to
 straight-line C. Each struct also gets a fast `new_...` constructor. The generated modules are committed, and a test
@@ -17,8 +17,8 @@ from itertools import groupby
 from pathlib import Path
 from typing import Final
 
-from ottla.protocol.codec import FLAT
-from ottla.protocol.schema import ALL_VERSIONS, NO_TAG, NO_VERSIONS, Field, Message, StructType
+from ottla.common.protocol.codec import FLAT
+from ottla.common.protocol.schema import ALL_VERSIONS, NO_TAG, NO_VERSIONS, Field, Message, StructType
 
 PLAIN: Final = {"bool": "boolean"}
 SIZED: Final = {"string": "string", "bytes": "octets", "records": "records"}
@@ -29,7 +29,7 @@ type Lines = Iterator[str]
 
 def main() -> None:
     """Write all flat modules into the source tree."""
-    folder = Path(__file__).parents[1] / "src/ottla/protocol/flat"
+    folder = Path(__file__).parents[1] / "src/ottla/common/protocol/flat"
     for module in FLAT:
         path = folder / f"{module.rpartition('.')[2]}.py"
         path.write_text(module_source(module), encoding="utf-8")
@@ -60,9 +60,9 @@ from mypy_extensions import i64
 from {name} import (
 {own}
 )
-from ottla.protocol.plans import {used}
-from ottla.protocol.primitives import Reader, Writer
-from ottla.protocol.schema import ZERO_UUID, Records, UnknownTag
+from ottla.common.protocol.plans import {used}
+from ottla.common.protocol.primitives import Reader, Writer
+from ottla.common.protocol.schema import ZERO_UUID, Records, UnknownTag
 
 type Tags = Sequence[UnknownTag]
 

@@ -19,7 +19,7 @@ from benchmarks.cluster.brokers import NODES, Brokers
 from benchmarks.history import BUSY_GROUPS, WIDTH, call, write_coordinator_history
 from benchmarks.report import Sheet, progress, publish
 from benchmarks.wire import Connection
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from ottla.common.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from tests.cluster.services import Postgres
 from tests.support.polling import wait_until
 

@@ -14,8 +14,8 @@ from ottla.cluster.data.segments import BLOCK_BYTES
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.store.database_store import CHUNK_BYTES
 from ottla.cluster.store.object_store import ObjectStore
+from ottla.common.system.system import retain_freed_memory
 from ottla.storage.remote import SealedSegment
-from ottla.system.system import retain_freed_memory
 
 _SELECT: Final = "select data from ottla.chunk where object_key = $1 and number between $2 and $3"
 

@@ -12,11 +12,11 @@ from benchmarks.processes import Running, running
 from benchmarks.systems import KAFKA_JVM, SYSTEMS, kafka_home
 from benchmarks.target import LoadFailed
 from benchmarks.wire import TIMEOUT_S, Connection, produce_request
+from ottla.common.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.system.random_ids import random_uuid
 from ottla.model import format_uuid
-from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.system.random_ids import random_uuid
 from tests.support.ports import find_free_port
 
 NODES: Final = (1, 2, 3)

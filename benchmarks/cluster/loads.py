@@ -11,8 +11,8 @@ from typing import Final
 from benchmarks.cluster.brokers import Brokers
 from benchmarks.target import LoadFailed
 from benchmarks.wire import TIMEOUT_S, Frame, check_produced, fetch_request, produce_request
-from ottla.records.batch import split_batches
-from ottla.records.builder import BatchBuilder
+from ottla.common.records.batch import split_batches
+from ottla.common.records.builder import BatchBuilder
 
 type Leaders = Mapping[int, Sequence[int]]
 

@@ -29,8 +29,8 @@ from ottla.cluster.data.partition import SEAL_BYTES
 from ottla.cluster.data.sealer import EARLY_SEAL_BYTES
 from ottla.cluster.data.segments import COLUMNS
 from ottla.cluster.store.database_store import CONNECTIONS, DATABASE_STORE
+from ottla.common.system.system import new_event_loop
 from ottla.storage.remote import SealedSegment
-from ottla.system.system import new_event_loop
 
 STORES: Final = (DATABASE_STORE, "s3")
 MIN_MEGABYTES: Final = 100

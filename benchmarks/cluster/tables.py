@@ -5,7 +5,7 @@ from typing import Final
 
 from benchmarks.report import format_table
 from ottla.cluster.data.committer import BUSY_LINGER_SECONDS
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 
 type Figures = dict[str, float]
 

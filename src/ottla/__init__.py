@@ -10,7 +10,7 @@ import sys
 from types import LazyImportType, ModuleType
 lazy from importlib import import_module
 
-lazy from ottla.records.reading import Decoded, decode
+lazy from ottla.common.records.reading import Decoded, decode
 
 __all__ = ["Decoded", "decode"]
 

@@ -9,7 +9,7 @@ from ottla._version import __version__
 
 type BuildKind = Literal["compiled", "pure"]
 
-WITNESS: Final = "ottla.records.batch"
+WITNESS: Final = "ottla.common.records.batch"
 """The module to inspect. `setup.py` compiles either all hot modules or none."""
 
 

@@ -18,8 +18,9 @@ from typing import Final, NamedTuple, Protocol, final
 
 from mypy_extensions import mypyc_attr
 
-from ottla.config.log_config import LogConfig
-from ottla.config.values import INT64_MAX
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.values import INT64_MAX
+from ottla.common.records.validation import ValidatedBatch
 from ottla.errors import KafkaError
 from ottla.model import (
     NO_LEADER_EPOCH,
@@ -30,7 +31,6 @@ from ottla.model import (
     TopicPartition,
     TxnMarker,
 )
-from ottla.records.validation import ValidatedBatch
 
 
 @final

@@ -1,4 +1,4 @@
-"""Starts child interpreters. `system/child_watchdog.py` ends those that hang.
+"""Starts child interpreters. `common/system/child_watchdog.py` ends those that hang.
 
 A child runs the same code as its parent. It gets the parent's `sys.path`, which launchers such as pex and shiv set
 themselves, and exits if it finds another version there. It also exits when its input ends.

@@ -15,10 +15,13 @@ from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.readiness import readiness_problems
 from ottla.broker.runtime.loop import LoopOffload, LoopTimers, run_steps
 from ottla.broker.security.review import review_security
-from ottla.clock import Clock, SystemClock
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.listeners import SECURITY_PROTOCOLS
-from ottla.config.values import ConfigError
+from ottla.common.clock import Clock, SystemClock
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.listeners import SECURITY_PROTOCOLS
+from ottla.common.config.values import ConfigError
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.health.waits import TICK_SECONDS
+from ottla.common.system.addresses import IPV4_LOOPBACK, describe_taken_twin, format_address
 from ottla.dialects.choice import Dialects
 from ottla.dialects.connection_gate import ConnectionGate, check_descriptors
 from ottla.dialects.kafka.admission import Admission
@@ -28,10 +31,7 @@ from ottla.engines.base import Engine, EngineParts, StartError
 from ottla.engines.host_name import local_host_name
 from ottla.engines.local import METADATA_FORMAT_LEVEL, LocalEngine
 from ottla.errors import KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
-from ottla.health.waits import TICK_SECONDS
 from ottla.storage.fs.files import FileSystem
-from ottla.system.addresses import IPV4_LOOPBACK, describe_taken_twin, format_address
 lazy from ottla.broker.metadata.declared_topics import create_declared_topics
 lazy from ottla.broker.security.credentials import create_initial_users
 lazy from ottla.broker.security.delegation_tokens import DelegationTokens

@@ -1,5 +1,5 @@
 """Times as arguments of the client and of `ottla.tables`."""
 
-from ottla.inputs.times import ExactTime, InvalidTime
+from ottla.common.inputs.times import ExactTime, InvalidTime
 
 __all__ = ["ExactTime", "InvalidTime"]

@@ -9,12 +9,12 @@ import re
 from functools import cache
 from typing import Any
 
+from ottla.common.protocol.codec import decode_with_end, encode
+from ottla.common.protocol.schema import Field, Message, Struct, StructType
+from ottla.common.records.batch import RecordBatch, split_batches
+from ottla.common.records.compression import Codec
 from ottla.errors import KafkaError
 from ottla.model import format_uuid, parse_uuid
-from ottla.protocol.codec import decode_with_end, encode
-from ottla.protocol.schema import Field, Message, Struct, StructType
-from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.compression import Codec
 from tests.behaviour.scenario import Json, Variables, record_bytes
 
 LONGEST_TEXT = 200

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest.mock import patch
 
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.server import Server
 from tests.behaviour.moved_time import LoopClock, MovedTimeLoop, Threads
 from tests.behaviour.recorded_broker import RECORDED_WITH

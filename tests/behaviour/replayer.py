@@ -1,14 +1,14 @@
 """Replays recorded conversations against a broker over TCP and says where its responses differ.
 
 Owns the connections of one run of one conversation. What a step means for variables and comparison is `scenario`'s;
-bodies are encoded by the codec in `protocol/`, which is tested against the golden bytes.
+bodies are encoded by the codec in `common/protocol/`, which is tested against the golden bytes.
 """
 
 import asyncio
 from dataclasses import dataclass, field
 
-from ottla.protocol.apis import API
-from ottla.protocol.headers import RequestHeader, decode_response_header, encode_request_header
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.headers import RequestHeader, decode_response_header, encode_request_header
 from tests.behaviour.kafka_bodies import body_from_json, body_to_json, encode_body
 from tests.behaviour.scenario import Comparison, Json, Scenario, Variables, expand_hex, should_retry
 

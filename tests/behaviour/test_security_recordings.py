@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from ottla.config.properties import parse_properties
+from ottla.common.config.properties import parse_properties
 from tests.behaviour.moved_time import MovedTimeLoop
 from tests.behaviour.recordings import recorded_server
 from tests.behaviour.replayer import replay_all

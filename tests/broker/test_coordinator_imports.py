@@ -13,7 +13,7 @@ PROGRAM = """
 import sys
 from pathlib import Path
 from ottla.dialects.kafka.router import Router
-from ottla.protocol.apis import ApiKey
+from ottla.common.protocol.apis import ApiKey
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 harness, route = HandlerHarness(Path(sys.argv[1])), Router().find(ApiKey[sys.argv[2]])

@@ -11,9 +11,9 @@ import pytest
 from ottla.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
 from ottla.broker.metadata.controller import MANY_PARTITIONS
 from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.common.records.jafka import build_set
 from ottla.errors import CoordinatorNotAvailable, KafkaStorageError, NotCoordinator
 from ottla.model import format_uuid
-from ottla.records.jafka import build_set
 from ottla.storage.tools.repair import repair_partition
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import GROUP

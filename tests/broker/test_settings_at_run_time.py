@@ -12,7 +12,7 @@ from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.reassign_partitions import RequestedReassignment
 from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from ottla.engine import Ticket
 from ottla.errors import (
     InvalidReplicaAssignment,

@@ -7,9 +7,9 @@ import pytest
 from ottla.broker.mirror import append_copies
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Consumer, Producer, ProducerSettings
-from ottla.config.mirror_mark import MirrorMark
+from ottla.common.config.mirror_mark import MirrorMark
+from ottla.common.protocol.messages.produce import ProduceResponse
 from ottla.errors import KafkaStorageError, OutOfSpace
-from ottla.protocol.messages.produce import ProduceResponse
 from tests.dialects.jafka import harness as jafka
 from tests.support.batches import batch
 from tests.support.wire import on_broker, produce_request

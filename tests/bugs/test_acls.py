@@ -9,13 +9,13 @@ from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Admin, Producer, sync
 from ottla.client.admin.users import QuotaEntity
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla.common.protocol.messages.fetch import FetchResponse
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic
 from ottla.errors import ClusterAuthorizationFailed, InvalidRequest
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
-from ottla.protocol.messages.fetch import FetchResponse
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic
 from ottla.testing.cluster import broker_in_thread
 from tests.support.acls import AS_SUPER_USER, AUTHORIZER, grant, revoke
 from tests.support.batches import batch

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.errors import NONE
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.group_wire import (
     GROUP_SETTINGS,

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.protocol.messages import alter_configs, create_topics, describe_configs
-from ottla.protocol.messages import incremental_alter_configs as incremental
+from ottla.common.protocol.messages import alter_configs, create_topics, describe_configs
+from ottla.common.protocol.messages import incremental_alter_configs as incremental
 from tests.support.wire import WireBroker, on_broker, open_broker
 
 pytestmark = pytest.mark.slow

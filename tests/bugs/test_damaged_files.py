@@ -10,9 +10,9 @@ from typing import Any, Final
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.model import MAX_TIMESTAMP, AppendOrigin, TopicPartition
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.server import StartError
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla.common.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.errors import KafkaStorageError
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.server import Server
 from tests.storage.disks import FaultyDisk
 from tests.support.batches import batch

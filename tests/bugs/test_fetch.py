@@ -8,18 +8,18 @@ from typing import cast
 
 import pytest
 
-from ottla.model import EARLIEST_TIMESTAMP
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
-from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, FetchTopic, ForgottenTopic
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.offset_for_leader_epoch import (
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla.common.protocol.messages.fetch import FetchRequest, FetchResponse, FetchTopic, ForgottenTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
-from ottla.records.batch import split_batches
-from ottla.records.compression import Codec
+from ottla.common.records.batch import split_batches
+from ottla.common.records.compression import Codec
+from ottla.model import EARLIEST_TIMESTAMP
 from tests.support.batches import batch
 from tests.support.collector import without_full_collections
 from tests.support.wire import WireBroker, batches_of, fetch_request, on_broker, open_broker, produce_request

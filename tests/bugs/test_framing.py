@@ -6,17 +6,21 @@ import tracemalloc
 
 import pytest
 
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import decode, encode
-from ottla.protocol.headers import RequestHeader, encode_request_header
-from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
-from ottla.protocol.messages.describe_acls import DescribeAclsRequest
-from ottla.protocol.messages.fetch import FetchResponse
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from ottla.protocol.messages.produce import ProduceResponse
-from ottla.protocol.schema import Message
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import decode, encode
+from ottla.common.protocol.headers import RequestHeader, encode_request_header
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from ottla.common.protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+)
+from ottla.common.protocol.messages.describe_acls import DescribeAclsRequest
+from ottla.common.protocol.messages.fetch import FetchResponse
+from ottla.common.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from ottla.common.protocol.messages.produce import ProduceResponse
+from ottla.common.protocol.schema import Message
 from tests.support.batches import batch
 from tests.support.collector import without_full_collections
 from tests.support.wire import Peer, WireBroker, fetch_request, frame, on_broker, produce_request, read_response, sized

@@ -9,20 +9,20 @@ from pathlib import Path
 
 import pytest
 
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.messages.offset_commit import (
+from ottla.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla.common.protocol.messages.list_groups import ListGroupsRequest
+from ottla.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.messages.offset_delete import (
+from ottla.common.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from ottla.protocol.messages.offset_fetch import (
+from ottla.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,

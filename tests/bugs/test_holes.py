@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.records.batch import RecordBatch, split_batches, stamp
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
+from ottla.common.records.batch import RecordBatch, split_batches, stamp
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
 from tests.support.wire import batches_of, open_broker
 
 pytestmark = pytest.mark.slow

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla.common.protocol.messages.fetch import ForgottenTopic
+from ottla.common.protocol.messages.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.dialects.kafka.router import Router
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.messages.fetch import ForgottenTopic
-from ottla.protocol.messages.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest
-from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.batches import batch
 from tests.support.group_wire import GROUP_SETTINGS, Member, commit, find_coordinator, form_group

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from ottla.common.records.compression import Codec
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, MAX_TIMESTAMP
-from ottla.records.compression import Codec
 from tests.support.wire import WireBroker, on_broker, open_broker
 
 pytestmark = pytest.mark.slow

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.protocol.messages.describe_log_dirs import DescribableLogDirTopic, DescribeLogDirsRequest
+from ottla.common.protocol.messages.describe_log_dirs import DescribableLogDirTopic, DescribeLogDirsRequest
 from tests.support.wire import WireBroker, on_broker
 
 MANY = 300

@@ -7,17 +7,17 @@ import zlib
 
 import pytest
 
-from ottla.protocol.messages.incremental_alter_configs import (
+from ottla.common.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.produce import ProduceResponse
-from ottla.records.batch import HEADER_BYTES, RecordBatch
-from ottla.records.builder import assemble
-from ottla.records.compression import Codec
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.produce import ProduceResponse
+from ottla.common.records.batch import HEADER_BYTES, RecordBatch
+from ottla.common.records.builder import assemble
+from ottla.common.records.compression import Codec
 from ottla.testing.clock import ManualClock
 from tests.support.batches import batch
 from tests.support.collector import without_full_collections

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.produce import ProduceResponse
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla.common.protocol.messages.produce import ProduceResponse
 from tests.support.batches import batch
 from tests.support.process import KILL, SECONDS, TERM, started
 from tests.support.wire import WireBroker, broker_at, on_broker, open_broker, produce_request

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
 from tests.support.ports import find_free_port
 from tests.support.process import KILL, SECONDS, command, refused, started
 from tests.support.wire import broker_at, open_broker

@@ -7,21 +7,21 @@ from pathlib import Path
 
 import pytest
 
-from ottla.model import ZERO_TOPIC_ID
-from ottla.protocol.messages.create_partitions import (
+from ottla.common.protocol.messages.create_partitions import (
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from ottla.protocol.messages.create_topics import (
+from ottla.common.protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest, TopicRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponseTopic
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla.common.protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest, TopicRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponseTopic
+from ottla.model import ZERO_TOPIC_ID
 from tests.support.batches import batch
 from tests.support.wire import WireBroker, fetch_request, on_broker, open_broker, produce_request
 

@@ -6,10 +6,10 @@ from copy import copy
 import pytest
 
 from ottla import errors
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
-from ottla.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.list_transactions import ListTransactionsRequest
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla.common.protocol.messages.list_transactions import ListTransactionsRequest
 from tests.broker.transactions.harness import PARTITIONS, deliver, on_simulated_broker
 from tests.support.transactions import KIP_98, KIP_890, PROTOCOLS, WireProducer, committed, find_coordinators
 from tests.support.wire import batches_of, on_broker

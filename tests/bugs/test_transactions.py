@@ -5,11 +5,11 @@ from typing import Final
 
 import pytest
 
+from ottla.common.protocol.messages.fetch import PartitionData
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.engine import Ticket
 from ottla.errors import InvalidTxnState
 from ottla.model import LATEST_TIMESTAMP, AppendOrigin, TopicPartition
-from ottla.protocol.messages.fetch import PartitionData
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from tests.support.batches import batch
 from tests.support.wire import WireBroker, batches_of, on_broker, produce_request
 

@@ -13,7 +13,7 @@ from ottla.cli.serve.settings import volumes
 from ottla.cli.serve.settings.format_request import FILE_NAME, FILE_VARIABLE
 from ottla.client import sync
 from ottla.client.config.properties import ClientProperties
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 from ottla.model import parse_uuid
 from ottla.testing import broker_in_thread
 from tests.security.support import SASL, login

@@ -9,8 +9,8 @@ import pytest
 from ottla.cli.common.log_format import with_priority
 from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
-from ottla.security.tls.certificates import create_authority, issue_certificate
-from ottla.system.addresses import LOCAL_HOSTS
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.system.addresses import LOCAL_HOSTS
 from tests.support.process import SECONDS, command, refused, started
 
 pytestmark = pytest.mark.slow

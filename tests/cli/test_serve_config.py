@@ -12,9 +12,9 @@ from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
 from ottla.cli.serve.settings import images, volumes
 from ottla.client import sync
-from ottla.config.broker_config import STANDARD_AUTHORIZER
-from ottla.config.declared_topics import parse_declared_topics
-from ottla.config.values import ConfigError
+from ottla.common.config.broker_config import STANDARD_AUTHORIZER
+from ottla.common.config.declared_topics import parse_declared_topics
+from ottla.common.config.values import ConfigError
 from ottla.errors import ClusterAuthorizationFailed
 from tests.support.pages import ROOT
 from tests.support.process import OTTLA, READY, command, launched, refused, started

@@ -10,7 +10,7 @@ import pytest
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.settings.decide import decide
 from ottla.cli.serve.settings.files import Files
-from ottla.config.broker_config import STANDARD_AUTHORIZER
+from ottla.common.config.broker_config import STANDARD_AUTHORIZER
 from tests.released.history import RELEASES
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the image runs on Linux")

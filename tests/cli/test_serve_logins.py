@@ -6,9 +6,9 @@ from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
 from ottla.cli.serve.settings import bitnami, volumes
 from ottla.client.errors import KafkaError
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
+from ottla.common.security.tls.certificates import issue_certificate
 from ottla.errors import SaslAuthenticationFailed
-from ottla.security.tls.certificates import issue_certificate
 from ottla.testing.cluster import running_broker
 from tests.security.support import BROKER, CA, TLS_CLIENT, asynchronous, key_store, login, principal
 

@@ -5,8 +5,8 @@ import pytest
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.settings.decide import decide
 from ottla.cli.serve.settings.files import Files
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.values import ConfigError
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.values import ConfigError
 from tests.support.process import OTTLA, refused
 
 

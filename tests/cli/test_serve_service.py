@@ -8,7 +8,7 @@ import pytest
 
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import adopt_web_settings, read_config
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 from tests.cli.harness import Ottla
 from tests.support.process import OTTLA, serving
 from tests.support.web import request

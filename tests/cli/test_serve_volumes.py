@@ -9,7 +9,7 @@ import pytest
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
 from ottla.cli.serve.settings import volumes
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the image runs on Linux")
 

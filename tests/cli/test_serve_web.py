@@ -12,8 +12,8 @@ from ottla.cli.main import main
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import adopt_web_settings, read_config
 from ottla.cli.serve.port import load_port_tls
-from ottla.config.broker_config import BrokerConfig
-from ottla.security.development import create_setup
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.security.development import create_setup
 from ottla.web.listening import listen
 from tests.security.support import BROKER, key_store
 from tests.support.polling import wait_until

@@ -15,7 +15,7 @@ import pytest
 
 from ottla.cli.serve import watchdog
 from ottla.cli.serve.watchdog import LoopWatchdog, WatchedExecutor
-from ottla.health.waits import AWAITED_SECONDS, Waits
+from ottla.common.health.waits import AWAITED_SECONDS, Waits
 from tests.support.polling import wait_until
 from tests.support.process import READY, TERM, command, launched, serving
 

@@ -16,47 +16,47 @@ from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
 from ottla.client import ClusterSettings, ConnectionSettings
-from ottla.errors import KafkaError
-from ottla.model import TopicPartition
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import Message, decode
-from ottla.protocol.headers import decode_request_header
-from ottla.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
-from ottla.protocol.messages.fetch import FetchableTopicResponse, FetchRequest, FetchResponse, PartitionData
-from ottla.protocol.messages.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
-from ottla.protocol.messages.init_producer_id import InitProducerIdResponse
-from ottla.protocol.messages.list_offsets import (
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import Message, decode
+from ottla.common.protocol.headers import decode_request_header
+from ottla.common.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
+from ottla.common.protocol.messages.fetch import FetchableTopicResponse, FetchRequest, FetchResponse, PartitionData
+from ottla.common.protocol.messages.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdResponse
+from ottla.common.protocol.messages.list_offsets import (
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
-from ottla.protocol.messages.metadata import (
+from ottla.common.protocol.messages.metadata import (
     MetadataRequest,
     MetadataResponse,
     MetadataResponseBroker,
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-from ottla.protocol.messages.offset_commit import (
+from ottla.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
-from ottla.protocol.messages.offset_for_leader_epoch import (
+from ottla.common.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
     OffsetForLeaderTopicResult,
 )
-from ottla.protocol.messages.produce import (
+from ottla.common.protocol.messages.produce import (
     PartitionProduceResponse,
     ProduceRequest,
     ProduceResponse,
     TopicProduceResponse,
 )
-from ottla.records.batch import RecordBatch, split_batches, stamp
+from ottla.common.records.batch import RecordBatch, split_batches, stamp
+from ottla.errors import KafkaError
+from ottla.model import TopicPartition
 from tests.client.scripted_loop import ScriptedLoop, Wire
 from tests.support.batches import writable_batch
 

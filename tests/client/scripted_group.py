@@ -3,6 +3,25 @@
 from dataclasses import dataclass
 from typing import Any, cast
 
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.consumer_group_heartbeat import (
+    Assignment,
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+    TopicPartitions,
+)
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
+from ottla.common.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse
+from ottla.common.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+    OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopics,
+)
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 from ottla.errors import (
     FencedMemberEpoch,
     IllegalGeneration,
@@ -12,25 +31,6 @@ from ottla.errors import (
     RebalanceInProgress,
     UnknownMemberId,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.consumer_group_heartbeat import (
-    Assignment,
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-    TopicPartitions,
-)
-from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse
-from ottla.protocol.messages.offset_fetch import (
-    OffsetFetchRequest,
-    OffsetFetchResponse,
-    OffsetFetchResponseGroup,
-    OffsetFetchResponsePartitions,
-    OffsetFetchResponseTopics,
-)
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 from tests.client.scripted import TOPIC_ID, Responder, ScriptedBroker, ScriptedCluster
 
 HEARTBEAT_MS = 3000

@@ -10,9 +10,9 @@ import socket
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol, cast
 
-from ottla.protocol.apis import API
-from ottla.protocol.codec import Message, encode
-from ottla.protocol.headers import RequestHeader, encode_response_header
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.codec import Message, encode
+from ottla.common.protocol.headers import RequestHeader, encode_response_header
 
 
 class Peer(Protocol):

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from ottla.client import Delivery, Producer, ProducerSettings
-from ottla.records.batch import RecordBatch
+from ottla.common.records.batch import RecordBatch
 from tests.client.scripted import (
     BOOTSTRAP,
     PRODUCER_ID,

@@ -9,7 +9,7 @@ import pytest
 from ottla.client import ProducerSettings, ShareConsumer, sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.errors import LockLost
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from tests.cli.harness import Ottla
 
 WAIT_MS = 30_000

@@ -19,7 +19,7 @@ from ottla.client import (
 from ottla.client.admin.admin import CreatedTopic
 from ottla.client.errors import BufferFull, ClusterUnreachable, NotAssigned, RefusedWithBatch
 from ottla.client.requests.list_offsets import OffsetAndTimestamp
-from ottla.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.errors import (
     InvalidRecord,
     KafkaError,

@@ -5,7 +5,7 @@ import pytest
 from ottla import client
 from ottla.client import sync
 from ottla.client.network.metadata import parse_bootstrap
-from ottla.system.addresses import format_address
+from ottla.common.system.addresses import format_address
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,10 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from ottla.client.config.properties import ClientProperties
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.system.addresses import LOCAL_HOSTS
 from ottla.errors import KafkaError
-from ottla.security.tls.certificates import create_authority, issue_certificate
-from ottla.system.addresses import LOCAL_HOSTS
 from ottla.testing.cluster import running_broker
 from tests.security.support import BROKER, CA, TLS_CLIENT, asynchronous, key_store, principal
 

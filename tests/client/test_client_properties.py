@@ -7,7 +7,7 @@ import pytest
 from ottla.client import ClusterSettings, ConnectionSettings, FetchSettings, GroupSettings, ProducerSettings
 from ottla.client.config.profiles import read_profile, write_profile
 from ottla.client.config.properties import PROPERTIES, ClientProperties
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 
 
 def test_every_property_names_a_field():

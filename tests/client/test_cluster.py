@@ -8,11 +8,11 @@ import pytest
 from ottla.client import Producer
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.client.network.cluster import Cluster
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsResponse
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseTopic
 from ottla.errors import LeaderNotAvailable, RebootstrapRequired, TopicAuthorizationFailed
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsResponse
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseTopic
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, ScriptedBroker, ScriptedCluster, hang_up, settings, silence
 
 

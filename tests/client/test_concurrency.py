@@ -15,8 +15,8 @@ from ottla.client.errors import (
     NotAssigned,
     about_partition,
 )
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import KafkaError, TopicAuthorizationFailed, UnknownTopicOrPartition
-from ottla.protocol.apis import ApiKey
 from tests.client.scripted import BOOTSTRAP, T0, T1, TOPIC, ScriptedCluster, refuse, silence
 from tests.client.scripted_consumer import a_consumer, values
 from tests.client.scripted_group import GroupCluster

@@ -10,11 +10,11 @@ from ottla.client.errors import ConnectionLost
 from ottla.client.network.connection import Connection
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.network.dialer import open_connection
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import encode
+from ottla.common.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from ottla.errors import UnsupportedVersion
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import encode
-from ottla.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 
 Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 SETTINGS = ConnectionSettings(request_timeout_ms=50)

@@ -9,12 +9,12 @@ from ottla.client import Consumer, GroupSettings, Producer, ProducerSettings
 from ottla.client.consumer.consumer import core_of
 from ottla.client.network.cluster import Cluster
 from ottla.client.requests.list_offsets import available_offsets
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.fetch import FetchRequest
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.errors import UnknownLeaderEpoch
 from ottla.model import LATEST_TIMESTAMP
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.fetch import FetchRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.metadata import MetadataRequest
 from tests.client.scripted import BOOTSTRAP, T0, T1, TOPIC, ScriptedCluster, refuse, settings
 from tests.client.scripted_consumer import a_consumer, filled, values
 from tests.client.scripted_group import GroupCluster

@@ -20,10 +20,10 @@ from ottla.client.errors import ConnectionLost
 from ottla.client.network.dialer import Dialer, open_connection
 from ottla.client.network.retry import Backoff
 from ottla.client.requests.fetch_session import FetchPosition, FetchSessionHandler, forgotten_rows
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.errors import RequestTimedOut
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.testing.cluster import running_broker
 from tests.client.scripted import BOOTSTRAP, T0, ScriptedCluster, silence
 from tests.client.scripted_consumer import a_consumer, filled

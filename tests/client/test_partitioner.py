@@ -9,7 +9,7 @@ import pytest
 
 from ottla.client import ProducerSettings
 from ottla.client.partitioner import StickyChoice, choose_partition, partition_for_key
-from ottla.records.batch import RecordBatch
+from ottla.common.records.batch import RecordBatch
 from tests.client.scripted import TOPIC, ScriptedCluster
 from tests.client.scripted_producer import a_producer
 

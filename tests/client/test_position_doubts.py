@@ -18,7 +18,7 @@ from ottla.client.requests.positions import (
     missed_starts,
     parse_position,
 )
-from ottla.inputs.doubts import Doubts
+from ottla.common.inputs.doubts import Doubts
 from ottla.model import TopicPartition
 
 A0, A1, B0, B1 = (TopicPartition(topic, number) for topic in "ab" for number in range(2))

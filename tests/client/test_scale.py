@@ -11,7 +11,7 @@ from ottla.client.consumer.backlog import Backlog
 from ottla.client.errors import BufferFull
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.negotiation import negotiate_versions
-from ottla.protocol.apis import ApiKey
+from ottla.common.protocol.apis import ApiKey
 from ottla.testing.cluster import running_broker
 from tests.client.scripted import TOPIC, ScriptedCluster
 from tests.client.scripted_producer import a_producer

@@ -9,9 +9,9 @@ from ottla.client.errors import LockLost
 from ottla.client.share import locks as locks_module
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.records import read_acquired
-from ottla.protocol.messages.share_fetch import AcquiredRecords, PartitionData
-from ottla.records.batch import stamp
-from ottla.records.excerpts import Excerpts
+from ottla.common.protocol.messages.share_fetch import AcquiredRecords, PartitionData
+from ottla.common.records.batch import stamp
+from ottla.common.records.excerpts import Excerpts
 from ottla.testing import ManualClock
 from tests.client.share_conformance import WAIT_MS, Jobs
 from tests.support.batches import batch

@@ -8,10 +8,10 @@ import pytest
 from ottla.client import Producer
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.cluster import Cluster
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.common.protocol.messages.produce import ProduceRequest
 from ottla.errors import RebootstrapRequired
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from ottla.protocol.messages.produce import ProduceRequest
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, HangUp, ScriptedCluster, Silence, settings, silence
 from tests.client.scripted_consumer import a_consumer, values
 

@@ -7,7 +7,7 @@ import pytest
 from ottla.client import Admin, ClusterSettings, ConnectionSettings, Producer, ProducerSettings, TopicPartition
 from ottla.client.admin import QuotaEntity
 from ottla.client.errors import ConnectionLost
-from ottla.protocol.apis import ApiKey
+from ottla.common.protocol.apis import ApiKey
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 

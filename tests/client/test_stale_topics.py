@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from ottla.client import Consumer, GroupSettings, Producer
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.errors import NotLeaderOrFollower, UnknownTopicId, UnknownTopicOrPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, refuse, settings
 from tests.client.scripted_consumer import a_consumer, values
 from tests.client.scripted_group import GroupCluster

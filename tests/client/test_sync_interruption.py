@@ -22,7 +22,7 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.client.consumer import loan
 from ottla.client.runtime import loop_thread
 from ottla.client.runtime.loop_thread import CallbackQueue, shared_loop
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from ottla.testing.cluster import broker_in_thread
 from tests.client.unusual_errors import Forwarding
 

@@ -6,10 +6,10 @@ from typing import Any, cast
 import pytest
 
 from ottla.client import Admin, Consumer, Producer, ProducerSettings
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.api_versions import ApiVersionsResponse
-from ottla.protocol.messages.produce import ProduceRequest, ProduceResponse
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.api_versions import ApiVersionsResponse
+from ottla.common.protocol.messages.produce import ProduceRequest, ProduceResponse
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, ScriptedBroker, ScriptedCluster, settings
 
 

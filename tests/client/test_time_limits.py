@@ -37,8 +37,8 @@ from ottla.client.errors import (
     LockLost,
 )
 from ottla.client.producer.queueing import QueueingProducer
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import KafkaError, NotController, RequestTimedOut
-from ottla.protocol.apis import ApiKey
 from tests.simulation.applications.network import GREETING, PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 from tests.support.polling import wait_until

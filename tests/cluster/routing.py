@@ -4,13 +4,13 @@ import asyncio
 import random
 from contextlib import suppress
 
+from ottla.common.protocol.messages.fetch import FetchRequest
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest
+from ottla.common.protocol.messages.produce import ProduceRequest
+from ottla.common.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
-from ottla.protocol.messages.fetch import FetchRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
-from ottla.protocol.messages.produce import ProduceRequest
-from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from tests.support.wire import Peer
 
 GIVE_UP_SECONDS = 90

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from tests.cluster.brokers import Cluster
 from tests.support.wire import Peer
 

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from ottla.health.health import Problem, ProblemKind
+from ottla.common.health.health import Problem, ProblemKind
 from tests.cluster.brokers import Cluster
 from tests.cluster.services import Postgres
 from tests.console.support import PATIENT, text_of, visiting

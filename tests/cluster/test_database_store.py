@@ -11,7 +11,7 @@ from ottla.cluster.errors import ClusterError, CorruptData, StoreError
 from ottla.cluster.services import open_services
 from ottla.cluster.store import database_store
 from ottla.cluster.store.database_store import CHUNK_BYTES, CONNECTIONS
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from tests.cluster.services import Postgres
 from tests.support.polling import until
 

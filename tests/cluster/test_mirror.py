@@ -4,10 +4,10 @@ from contextlib import aclosing
 
 import pytest
 
-from ottla.config.mirror_mark import MirrorMark
+from ottla.common.config.mirror_mark import MirrorMark
+from ottla.common.protocol.mirror import CopiedPartition
 from ottla.mirror.side import Copy, Side
 from ottla.model import EARLIEST_TIMESTAMP, TopicPartition
-from ottla.protocol.mirror import CopiedPartition
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import Ottla
 from tests.cluster.brokers import Cluster

@@ -8,7 +8,7 @@ import pytest
 from ottla.cli.serve.check import check_settings
 from ottla.cli.serve.command import read_config, serve_parser
 from ottla.cluster.services import read_urls
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 from ottla.server import Server, StartError
 from tests.support.process import command, refused
 

@@ -20,8 +20,8 @@ from ottla.cluster.services import open_services
 from ottla.cluster.store.interface import PART_BYTES
 from ottla.cluster.store.object_store import ObjectStore
 from ottla.cluster.store.transfers import TransferQueue
-from ottla.health.waits import BACKGROUND_SECONDS
-from ottla.security.tls import certificates
+from ottla.common.health.waits import BACKGROUND_SECONDS
+from ottla.common.security.tls import certificates
 
 MIB = 1 << 20
 PACKET_BYTES = 16 << 10

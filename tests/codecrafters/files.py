@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ottla.records.builder import assemble
+from ottla.common.records.builder import assemble
 from tests.support import batches
 
 CLUSTER_ID: Final = "IAAAAAAAQACAAAAAAAAAAQ"

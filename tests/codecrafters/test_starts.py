@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.properties import decode_properties
+from ottla.common.config.properties import decode_properties
 from ottla.testing.cluster import broker_in_thread
 from tests.codecrafters.files import MESSAGE_TIMESTAMP_MS, TopicFiles, lay_down, topic_id
 from tests.codecrafters.messages import produce

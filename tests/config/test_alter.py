@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.config.alter import (
+from ottla.common.config.alter import (
     AlteredResource,
     ConfigChange,
     ConfigOperation,
@@ -11,8 +11,8 @@ from ottla.config.alter import (
     check_values,
     replace_all,
 )
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.resource_type import ResourceType
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError
 
 BROKER = BrokerConfig.from_properties({})

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig, ConfigError, parse_overrides
-from ottla.config.environment import environment_properties
-from ottla.config.listeners import Listener
+from ottla.common.config.broker_config import BrokerConfig, ConfigError, parse_overrides
+from ottla.common.config.environment import environment_properties
+from ottla.common.config.listeners import Listener
 
 
 def config(**settings: str) -> BrokerConfig:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.current_config import CurrentConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.current_config import CurrentConfig
 
 STARTED_WITH = {"log.retention.hours": "1", "message.max.bytes": "1000", "num.partitions": "3"}
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig, ConfigError
-from ottla.config.declared_topics import parse_declared_topics
-from ottla.config.environment import environment_topics
+from ottla.common.config.broker_config import BrokerConfig, ConfigError
+from ottla.common.config.declared_topics import parse_declared_topics
+from ottla.common.config.environment import environment_topics
 
 GROUPS = {"ottla.required.groups": "g,h"}
 COMPACT, BOTH = {"cleanup.policy": "compact"}, {"cleanup.policy": "compact,delete"}

@@ -1,8 +1,8 @@
 """Sides of describing that the recorded conversations do not show."""
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.broker_layers import BrokerLayers
-from ottla.config.describe import (
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.broker_layers import BrokerLayers
+from ottla.common.config.describe import (
     ConfigSource,
     ConfigSynonym,
     DescribedSetting,
@@ -14,8 +14,8 @@ from ottla.config.describe import (
     describe_topic,
     documented,
 )
-from ottla.config.setting import Scope
-from ottla.config.values import ConfigType
+from ottla.common.config.setting import Scope
+from ottla.common.config.values import ConfigType
 
 
 def layers(

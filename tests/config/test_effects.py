@@ -17,14 +17,14 @@ from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.metadata.client_quotas import CONNECTION_RATE
 from ottla.broker.security import quotas
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.broker_settings import LISTENER_SETTINGS
-from ottla.config.documentation import SECTIONS, has_effect
-from ottla.config.effects import PLAINLY_EFFECTIVE, REFUSED
-from ottla.config.group_settings import BOUNDS, GROUP_SETTINGS
-from ottla.config.java_classes import BUILT_IN_CLASSES
-from ottla.config.setting import Scope, inheritors
-from ottla.config.topic_settings import TOPIC_SETTINGS
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.broker_settings import LISTENER_SETTINGS
+from ottla.common.config.documentation import SECTIONS, has_effect
+from ottla.common.config.effects import PLAINLY_EFFECTIVE, REFUSED
+from ottla.common.config.group_settings import BOUNDS, GROUP_SETTINGS
+from ottla.common.config.java_classes import BUILT_IN_CLASSES
+from ottla.common.config.setting import Scope, inheritors
+from ottla.common.config.topic_settings import TOPIC_SETTINGS
 from tests.support.collector import without_full_collections
 
 SOURCE = Path(__file__).parents[2] / "src" / "ottla"

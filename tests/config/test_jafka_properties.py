@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig, ConfigError
-from ottla.config.properties import decode_properties
+from ottla.common.config.broker_config import BrokerConfig, ConfigError
+from ottla.common.config.properties import decode_properties
 
 SAMPLE = b"""\
 brokerid=1

@@ -2,10 +2,10 @@
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
-from ottla.config.setting import INT, Setting
-from ottla.config.topic_settings import TOPIC_SETTINGS, validate_topic_configs
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.setting import INT, Setting
+from ottla.common.config.topic_settings import TOPIC_SETTINGS, validate_topic_configs
 from ottla.errors import InvalidConfig
 from ottla.model import TimestampType
 

@@ -6,9 +6,9 @@ import pytest
 
 from ottla.client.admin import ConfigResource
 from ottla.client.sync import Admin
-from ottla.config import memory_budgets
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.memory_budgets import read_memory_limit
+from ottla.common.config import memory_budgets
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.memory_budgets import read_memory_limit
 from tests.support.process import command, serving
 
 MIB = 1 << 20
@@ -58,7 +58,7 @@ def test_only_defaults_shrink(monkeypatch, limit, table):
 
 def test_a_small_broker_shows_its_budgets_and_accepts_the_usual_changes(tmp_path):
     program = f"""
-from ottla.config import memory_budgets
+from ottla.common.config import memory_budgets
 memory_budgets.read_memory_limit = lambda _: {128 * MIB}
 from ottla.cli.main import main
 main()

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.config.properties import decode_properties, parse_properties
-from ottla.config.values import ConfigError
+from ottla.common.config.properties import decode_properties, parse_properties
+from ottla.common.config.values import ConfigError
 
 
 @pytest.mark.parametrize(

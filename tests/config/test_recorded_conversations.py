@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from ottla.config.alter import (
+from ottla.common.config.alter import (
     AlteredResource,
     ConfigChange,
     ConfigOperation,
@@ -20,9 +20,9 @@ from ottla.config.alter import (
     check_values,
     replace_all,
 )
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.broker_layers import BrokerLayers
-from ottla.config.describe import (
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.broker_layers import BrokerLayers
+from ottla.common.config.describe import (
     DescribedSetting,
     describe_broker,
     describe_broker_default,
@@ -30,7 +30,7 @@ from ottla.config.describe import (
     describe_group,
     describe_topic,
 )
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from ottla.errors import NONE, InvalidRequest, KafkaError
 from tests.behaviour.recorded_broker import RECORDED_WITH
 

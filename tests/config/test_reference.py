@@ -1,8 +1,8 @@
 """The sentences about settings, and the pages made from the tables."""
 
-from ottla.config.broker_settings import BROKER_SETTINGS
-from ottla.config.documentation import SECTIONS, TABLES, has_effect, sentence
-from ottla.config.setting import Default, Scope
+from ottla.common.config.broker_settings import BROKER_SETTINGS
+from ottla.common.config.documentation import SECTIONS, TABLES, has_effect, sentence
+from ottla.common.config.setting import Default, Scope
 from tools.reference.settings import errors_page, settings_page
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.config.alter import (
+from ottla.common.config.alter import (
     AlteredResource,
     ConfigChange,
     ConfigOperation,
@@ -10,13 +10,13 @@ from ottla.config.alter import (
     check_values,
     replace_all,
 )
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.effects import unknown_setting
-from ottla.config.log_config import LogConfig
-from ottla.config.mirror_mark import MirrorMark
-from ottla.config.required_groups import looks_misspelled
-from ottla.config.resource_type import ResourceType
-from ottla.config.topic_settings import MIRROR
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.effects import unknown_setting
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.mirror_mark import MirrorMark
+from ottla.common.config.required_groups import looks_misspelled
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.topic_settings import MIRROR
 from ottla.errors import InvalidConfig
 
 REQUIRED = "ottla.required.groups"

@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.retention_settings import (
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.retention_settings import (
     describe_vanished_retention,
     extend_retention,
     format_retention,

@@ -8,13 +8,18 @@ from typing import Any
 
 import pytest
 
-from ottla.config.broker_changes import MIN_INSYNC_REPLICAS
-from ottla.config.broker_settings import BROKER_SETTINGS, DYNAMIC_ONLY_SETTINGS, KAFKA_BROKER_SETTINGS, OTTLA_SETTINGS
-from ottla.config.client_metrics_settings import CLIENT_METRICS_SETTINGS
-from ottla.config.group_settings import BOUNDS, GROUP_SETTINGS
-from ottla.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
-from ottla.config.setting import CLUSTER_WIDE, PER_BROKER, READ_ONLY, REQUIRED, Default, Setting, inheritors
-from ottla.config.topic_settings import KAFKA_TOPIC_SETTINGS, OTTLA_TOPIC_SETTINGS, TOPIC_SETTINGS
+from ottla.common.config.broker_changes import MIN_INSYNC_REPLICAS
+from ottla.common.config.broker_settings import (
+    BROKER_SETTINGS,
+    DYNAMIC_ONLY_SETTINGS,
+    KAFKA_BROKER_SETTINGS,
+    OTTLA_SETTINGS,
+)
+from ottla.common.config.client_metrics_settings import CLIENT_METRICS_SETTINGS
+from ottla.common.config.group_settings import BOUNDS, GROUP_SETTINGS
+from ottla.common.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
+from ottla.common.config.setting import CLUSTER_WIDE, PER_BROKER, READ_ONLY, REQUIRED, Default, Setting, inheritors
+from ottla.common.config.topic_settings import KAFKA_TOPIC_SETTINGS, OTTLA_TOPIC_SETTINGS, TOPIC_SETTINGS
 
 with gzip.open(Path(__file__).parents[1] / "golden" / "messages" / "configs.json.gz", "rt", encoding="utf-8") as file:
     KAFKA: dict[str, Any] = json.load(file)

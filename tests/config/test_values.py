@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.config.values import ConfigError, ConfigType, Value, format_double, format_value, parse_value
+from ottla.common.config.values import ConfigError, ConfigType, Value, format_double, format_value, parse_value
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ import re
 import msgpack
 import pytest
 
-from ottla.schemas.model import SchemaType, Source
-from ottla.schemas.parsing import parse
+from ottla.common.schemas.model import SchemaType, Source
+from ottla.common.schemas.parsing import parse
 from ottla.search.fields import Fields, field_names
 from ottla.search.parts import Part
 from ottla.search.wrappers import message_pack_as_json, split_envelope

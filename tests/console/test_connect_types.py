@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 from ottla.search.connect_types import MAX_VALUES, readable_payload
 from ottla.search.decoding import Decoder
 from ottla.search.errors import Unexaminable

@@ -8,7 +8,7 @@ import pytest
 from ottla.acls import Acl, Operation, Permission, Resource
 from ottla.client import TopicPartition, sync
 from ottla.client.registry import Schema
-from ottla.schemas.wire import frame
+from ottla.common.schemas.wire import frame
 from ottla.times import ExactTime
 from tests.console.support import confirm, field_errors, submit, text_of, visiting, with_registry
 from tests.support.web import request, serve_with_http

@@ -12,11 +12,11 @@ import pytest
 
 from ottla.client import ProducerSettings, sync
 from ottla.client.registry import RegistryClient, Schema
+from ottla.common.schemas.wire import frame
 from ottla.console.app import Console
 from ottla.console.pages import export
 from ottla.console.pages.export import csv_line
 from ottla.console.settings import ConsoleSettings
-from ottla.schemas.wire import frame
 from ottla.search import fetching
 from tests.console.support import PATIENT, visiting, with_registry
 from tests.support.ports import find_free_port

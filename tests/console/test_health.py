@@ -11,11 +11,11 @@ import pytest
 from ottla.acls import Resource
 from ottla.broker.runtime.share_state import StateRun
 from ottla.client import Admin
+from ottla.common.health.health import Problem, ProblemKind, problem_of_topic
 from ottla.console.formats import moment
 from ottla.console.queries.health import SILENCE_PAUSE_SECONDS, HealthWatch
 from ottla.console.remedies import ADVICE
 from ottla.dialects.kafka.health_report import MAX_ALIKE
-from ottla.health.health import Problem, ProblemKind, problem_of_topic
 from ottla.model import TopicPartition
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from ottla.protocol.apis import ApiKey
+from ottla.common.protocol.apis import ApiKey
 from ottla.testing import EmbeddedBroker
 from tests.console.support import submit, visiting
 

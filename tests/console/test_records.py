@@ -8,15 +8,15 @@ from contextlib import aclosing
 import pytest
 
 from ottla.client import Admin, OffsetAndMetadata, Producer, ProducerSettings, TopicPartition
-from ottla.config.mirror_mark import MirrorMark
+from ottla.common.config.mirror_mark import MirrorMark
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
+from ottla.common.protocol.internal.framing import encode_coordinator_key, encode_versioned
+from ottla.common.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue, MemberMetadata
+from ottla.common.records.record import Record
 from ottla.console.app import Console
 from ottla.console.pages import selection
 from ottla.console.queries import browsing
 from ottla.console.settings import ConsoleSettings
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
-from ottla.protocol.internal.framing import encode_coordinator_key, encode_versioned
-from ottla.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue, MemberMetadata
-from ottla.records.record import Record
 from ottla.search import fetching
 from ottla.search.decoding import Decoder, decoder_for
 from tests.console.support import rows, text_of, values, visiting

@@ -8,10 +8,10 @@ import threading
 import pytest
 
 from ottla.client.registry import RecordDecoder, Reference, RegistryClient, Schema, SchemaType
+from ottla.common.records.record import Record
+from ottla.common.schemas import extra
+from ottla.common.schemas.wire import frame, frame_in_header
 from ottla.console.settings import RegistryTarget
-from ottla.records.record import Record
-from ottla.schemas import extra
-from ottla.schemas.wire import frame, frame_in_header
 from ottla.search import decoding
 from ottla.testing import EmbeddedBroker
 from tests.console.support import rows, text_of, values, visiting, with_registry

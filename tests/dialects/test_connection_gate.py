@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.dialects.connection_gate import ConnectionGate, canonical_address
 from ottla.testing.clock import START_WALL_MS, ManualClock
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.protocol.messages.fetch import FetchResponse
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from ottla.protocol.messages.produce import ProduceResponse
+from ottla.common.protocol.messages.fetch import FetchResponse
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.common.protocol.messages.produce import ProduceResponse
 from ottla.testing.clock import ManualClock
 from tests.support.batches import batch
 from tests.support.wire import Peer, WireBroker, fetch_request, frame, on_broker, produce_request

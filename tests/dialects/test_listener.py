@@ -14,8 +14,8 @@ import uvloop
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.headers import RequestHeader, encode_request_header
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.headers import RequestHeader, encode_request_header
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 

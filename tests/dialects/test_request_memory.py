@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.dialects.request_memory import TICK_SECONDS, RequestMemory, expected_size
 from ottla.testing.clock import ManualClock
 from tests.support.polling import until

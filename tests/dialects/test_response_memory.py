@@ -8,9 +8,9 @@ import pytest
 
 from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.runtime.response_memory import ENTRY_BYTES, FETCH_PATIENCE_SECONDS
+from ottla.common.protocol.messages.fetch import FetchResponse
 from ottla.errors import FetchSessionIdNotFound
 from ottla.model import TopicPartition
-from ottla.protocol.messages.fetch import FetchResponse
 from ottla.testing.clock import ManualClock
 from tests.support.batches import append_values, batch
 from tests.support.polling import until

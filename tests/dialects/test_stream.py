@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.dialects.stream import CHUNK_BYTES, SENDFILE_FROM_BYTES, Stream
 from ottla.engine import Sync
 

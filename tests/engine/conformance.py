@@ -5,10 +5,10 @@ from typing import NamedTuple
 
 import pytest
 
+from ottla.common.records.reading import decode
 from ottla.engine import Pending, ReadLimit, ReadResult, RecordLog, Ticket
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.records.reading import decode
 from tests.support.batches import writable_batch
 
 TP, OTHER = TopicPartition("t", 0), TopicPartition("t", 1)

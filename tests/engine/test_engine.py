@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.model import TopicId
 from tests.engine.conformance import OTHER, TP, Engine, EngineConformance
 from tests.storage.harness import ManualOffload, start_manager

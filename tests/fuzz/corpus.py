@@ -6,8 +6,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from ottla.protocol.apis import API
-from ottla.protocol.headers import RequestHeader, encode_request_header
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.headers import RequestHeader, encode_request_header
 
 GOLDEN: Final = Path(__file__).parents[1] / "golden"
 LARGEST_SEED_BYTES: Final = 4096

@@ -11,16 +11,16 @@ import pytest
 from hypothesis import strategies as st
 from jwt.utils import base64url_encode
 
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla.common.security.sasl import jaas, oauthbearer, scram
+from ottla.common.security.sasl.jwt_validation import UnsignedTokenValidator
+from ottla.common.security.sasl.plain import PlainServer
+from ottla.common.security.tls.contexts import client_context
 from ottla.errors import SaslAuthenticationFailed
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.security.sasl import jaas, oauthbearer, scram
-from ottla.security.sasl.jwt_validation import UnsignedTokenValidator
-from ottla.security.sasl.plain import PlainServer
-from ottla.security.tls.contexts import client_context
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.fuzz.mutation import fuzz, mutated

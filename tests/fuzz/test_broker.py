@@ -11,14 +11,18 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import strategies as st
 
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
+from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla.common.protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+)
+from ottla.common.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from ottla.common.protocol.messages.produce import ProduceResponse
 from ottla.model import format_uuid
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from ottla.protocol.messages.produce import ProduceResponse
 from ottla.testing.cluster import RunningBroker, broker_in_thread
 from tests.fuzz.corpus import batches, request_frames
 from tests.fuzz.mutation import fuzz, mutated

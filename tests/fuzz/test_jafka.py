@@ -8,12 +8,12 @@ from collections.abc import Iterator
 
 import pytest
 
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.jafka import SetWalk
+from ottla.common.records.jafka_reading import count_records, fill_batch
+from ottla.common.records.reading import decode
 from ottla.dialects.jafka.codec import Malformed, decode_request
 from ottla.errors import KafkaError
-from ottla.records.builder import BatchBuilder
-from ottla.records.jafka import SetWalk
-from ottla.records.jafka_reading import count_records, fill_batch
-from ottla.records.reading import decode
 from tests.fuzz.mutation import fuzz, memory_within, mutated
 from tests.support.turns import finish
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from hypothesis import strategies as st
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.legacy import split_any
 from ottla.engine import ReadLimit
 from ottla.errors import CorruptMessage, KafkaError
 from ottla.model import MAX_TIMESTAMP
-from ottla.records.legacy import split_any
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.timestamp_search import offset_for_timestamp
 from tests.fuzz.corpus import logs

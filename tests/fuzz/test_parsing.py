@@ -6,12 +6,12 @@ from contextlib import suppress
 
 import pytest
 
-from ottla.protocol.apis import API
-from ottla.protocol.codec import DecodeError, decode, encode
-from ottla.protocol.connection import FrameReader, InvalidFrame, ReceiveBuffers
-from ottla.protocol.headers import decode_request_header
-from ottla.protocol.primitives import EncodeError
-from ottla.protocol.schema import Message
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.codec import DecodeError, decode, encode
+from ottla.common.protocol.connection import FrameReader, InvalidFrame, ReceiveBuffers
+from ottla.common.protocol.headers import decode_request_header
+from ottla.common.protocol.primitives import EncodeError
+from ottla.common.protocol.schema import Message
 from tests.fuzz.corpus import request_frames, response_bodies
 from tests.fuzz.mutation import fuzz, memory_within, mutated
 

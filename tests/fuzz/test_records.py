@@ -6,14 +6,14 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import strategies as st
 
+from ottla.common.records.batch import HEADER_BYTES, RecordBatch, split_batches
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec, deflate, inflate
+from ottla.common.records.legacy import split_any
+from ottla.common.records.rules import ProduceRules
+from ottla.common.records.validation import has_transactional_batch, validate_produced
 from ottla.errors import KafkaError
 from ottla.model import TimestampType
-from ottla.records.batch import HEADER_BYTES, RecordBatch, split_batches
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec, deflate, inflate
-from ottla.records.legacy import split_any
-from ottla.records.rules import ProduceRules
-from ottla.records.validation import has_transactional_batch, validate_produced
 from tests.fuzz.corpus import batches
 from tests.fuzz.mutation import fuzz, memory_within, mutated
 from tests.support.batches import batch as valid_batch

@@ -2,7 +2,7 @@
 
 import logging
 
-from ottla.health.health import Health, Problem, ProblemKind
+from ottla.common.health.health import Health, Problem, ProblemKind
 from ottla.testing.clock import ManualClock
 
 PROBLEM = Problem(ProblemKind.RETENTION, "pass", "first")

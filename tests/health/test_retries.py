@@ -4,10 +4,10 @@ import logging
 
 import pytest
 
-from ottla.clock import Timers
+from ottla.common.clock import Timers
+from ottla.common.health.health import Health, Problem, ProblemKind
+from ottla.common.health.retries import RETRY_SECONDS, Retries, TaskRetries
 from ottla.errors import KafkaStorageError
-from ottla.health.health import Health, Problem, ProblemKind
-from ottla.health.retries import RETRY_SECONDS, Retries, TaskRetries
 from ottla.testing.clock import ManualClock
 
 LOG = logging.getLogger(__name__)

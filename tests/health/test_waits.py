@@ -4,8 +4,8 @@ import logging
 
 import pytest
 
-from ottla.health.health import Health, ProblemKind
-from ottla.health.waits import AWAITED_SECONDS, BACKGROUND_SECONDS
+from ottla.common.health.health import Health, ProblemKind
+from ottla.common.health.waits import AWAITED_SECONDS, BACKGROUND_SECONDS
 
 
 def pass_seconds(health, seconds):

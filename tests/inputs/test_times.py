@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from ottla.client import TopicPartition, sync
-from ottla.inputs.times import ExactTime, InvalidTime, as_instant, parse_time
+from ottla.common.inputs.times import ExactTime, InvalidTime, as_instant, parse_time
 
 NOW_MS = 1_777_896_000_000
 SECONDS = NOW_MS // 1000

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from ottla._version import __version__
-from ottla.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
 from tests.install.debian import booted
 from tests.released.history import LATEST, extract
 from tests.support.pages import ROOT, left_to
@@ -537,7 +537,7 @@ def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp
         # The new release gets a further setting, so a rollback must know whether a topic has that setting.
         # Then the release loses its Python and cannot start, so only the old release can read the metadata.
         host.run(upgrade)
-        host.run("""echo '"ottla.later"' > /opt/ottla/lib/python3.15/site-packages/ottla/config/later.py""")
+        host.run("""echo '"ottla.later"' > /opt/ottla/lib/python3.15/site-packages/ottla/common/config/later.py""")
         assert host.attempt("mv /opt/python3.15 /opt/lost; systemctl restart ottla").returncode
         host.run("contrib/install --rollback")
         assert (version(host).removesuffix(".dev0"), orders(host)) == (LATEST, {"old", "new"})

@@ -5,7 +5,7 @@ import subprocess
 
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
-from ottla.config.broker_config import STANDARD_AUTHORIZER
+from ottla.common.config.broker_config import STANDARD_AUTHORIZER
 from tests.interop.brokers import OTTLA
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from ottla.client import Admin, Consumer, GroupSettings, IsolationLevel, Producer, ProducerSettings, TopicPartition
 from ottla.client.admin import NewTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.errors import GroupIdNotFound
-from ottla.protocol.messages.metadata import MetadataRequest
 from tests.client.producer.send_conformance import SendConformance
 from tests.client.producer.transaction_conformance import TransactionConformance
 from tests.interop.brokers import OTTLA, KafkaCluster

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.records.batch import stamp
-from ottla.records.builder import BatchBuilder
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.common.records.batch import stamp
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from tests.interop.brokers import Broker
 from tests.interop.clients import CLIENTS, Client, Row
 from tests.interop.clients.confluent import ConfluentClient

@@ -12,9 +12,9 @@ import pytest
 
 from ottla.client import ClientProperties, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
-from ottla.config.mirror_mark import MirrorMark
+from ottla.common.config.mirror_mark import MirrorMark
+from ottla.common.security.development import create_setup
 from ottla.errors import KafkaStorageError
-from ottla.security.development import create_setup
 from tests.interop.brokers import OTTLA, ROOT
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from ottla.cli.commands.transactions import transactions
 from ottla.client import Admin, Producer, ProducerSettings
-from ottla.config.mirror_mark import MirrorMark
+from ottla.common.config.mirror_mark import MirrorMark
 from tests.metrics.harness import monitored, scrape
 from tests.security.support import asynchronous
 from tests.support.batches import append_values, writable_batch

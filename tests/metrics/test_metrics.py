@@ -17,9 +17,9 @@ from ottla.client import (
     ProducerSettings,
     TopicPartition,
 )
+from ottla.common.security.development import create_setup
 from ottla.errors import KafkaError, SaslAuthenticationFailed, TopicAlreadyExists
 from ottla.metrics.scrape import SAMPLES_PER_STEP
-from ottla.security.development import create_setup
 from tests.metrics.harness import monitored, scrape
 from tests.security.support import asynchronous
 from tests.support.pages import ROOT

@@ -7,11 +7,15 @@ from contextlib import aclosing, contextmanager, suppress
 
 from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
+from ottla.common.protocol.messages.write_txn_markers import (
+    WritableTxnMarker,
+    WritableTxnMarkerTopic,
+    WriteTxnMarkersRequest,
+)
 from ottla.mirror.copier import Copier
 from ottla.mirror.model import Messages, Selection
 from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
-from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
 from tests.support.batches import batch
 from tests.support.polling import wait_until
 from tests.support.wire import broker_at, produce_request

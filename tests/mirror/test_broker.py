@@ -14,18 +14,25 @@ from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.lite import LiteClient
-from ottla.config.mirror_mark import PROMOTING, MirrorMark
-from ottla.config.values import ConfigError
+from ottla.common.config.mirror_mark import PROMOTING, MirrorMark
+from ottla.common.config.values import ConfigError
+from ottla.common.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResource
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla.common.protocol.messages.produce import ProduceRequest
+from ottla.common.protocol.mirror import (
+    ChangedTopic,
+    CopiedPartition,
+    MirrorRequest,
+    MirrorResponse,
+    as_tags,
+    from_payload,
+)
+from ottla.common.protocol.mirror_tag import MIRROR_TAG, find_payload
+from ottla.common.protocol.schema import UnknownTag
+from ottla.common.records.batch import stamp
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.mirror.side import Copy, Side
 from ottla.model import EARLIEST_TIMESTAMP, FIRST_RESERVED_PRODUCER_ID
-from ottla.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResource
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
-from ottla.protocol.messages.produce import ProduceRequest
-from ottla.protocol.mirror import ChangedTopic, CopiedPartition, MirrorRequest, MirrorResponse, as_tags, from_payload
-from ottla.protocol.mirror_tag import MIRROR_TAG, find_payload
-from ottla.protocol.schema import UnknownTag
-from ottla.records.batch import stamp
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.testing.cluster import running_broker
 from ottla.testing.time_travel import OffsetClock
 from tests.dialects.jafka import harness as jafka

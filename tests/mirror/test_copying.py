@@ -6,8 +6,8 @@ import pytest
 
 from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource
+from ottla.common.records.compression import Codec
 from ottla.model import MAX_TIMESTAMP, TopicPartition
-from ottla.records.compression import Codec
 from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import (
     COMPACTED,

@@ -5,11 +5,11 @@ import random
 import pytest
 
 from ottla.client import ProducerSettings, sync
+from ottla.common.records.batch import split_batches, stamp
+from ottla.common.records.builder import empty_batch
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.errors import CorruptMessage, UnsupportedVersion
 from ottla.mirror import promotion, side
-from ottla.records.batch import split_batches, stamp
-from ottla.records.builder import empty_batch
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from tests.mirror.harness import (
     COMPACTED,
     append,

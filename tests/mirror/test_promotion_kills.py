@@ -15,7 +15,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
-from ottla.config.mirror_mark import COPYING, MirrorMark
+from ottla.common.config.mirror_mark import COPYING, MirrorMark
 from ottla.errors import UnknownServerError
 from ottla.mirror.side import Side
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition

@@ -1,6 +1,6 @@
 """A mirror after a power cut."""
 
-from ottla.config.mirror_mark import MirrorMark
+from ottla.common.config.mirror_mark import MirrorMark
 from tests.storage.disks import SimulatedPartition
 
 

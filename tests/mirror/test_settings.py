@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import PolicyViolation
 from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import Side

@@ -9,11 +9,11 @@ import pytest
 
 from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource
+from ottla.common.records.batch import stamp
+from ottla.common.records.builder import empty_batch
 from ottla.mirror import copier, pump, resume
 from ottla.mirror.model import MirrorError, wall_ms
 from ottla.mirror.side import Side
-from ottla.records.batch import stamp
-from ottla.records.builder import empty_batch
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import DEAD
 from tests.mirror.harness import (

@@ -12,8 +12,8 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
-from ottla.config.broker_settings import BROKER_SETTINGS
-from ottla.config.topic_settings import TOPIC_SETTINGS
+from ottla.common.config.broker_settings import BROKER_SETTINGS
+from ottla.common.config.topic_settings import TOPIC_SETTINGS
 from tests.support.pages import ROOT
 from tests.support.process import started
 
@@ -139,17 +139,17 @@ POLICY = "ottla.size.cap.policy"
 REAL_PYTHON = f'#!/bin/sh\nPYTHONPATH={ROOT}/src exec {sys.executable} "$@"'
 
 
-def upgrade_from_a_release_without(host, *unknown):
+def upgrade_from_a_release_without(host, *unknown, package="common/config"):
     """The previous release has today's tables of settings, less the unknown ones."""
     host.install("1")
     host.install("2")
     host.write("opt/ottla/bin/python", "#!/bin/sh")  # finds no dynamic settings
-    for source in ROOT.glob("src/ottla/config/*.py"):
+    for source in ROOT.glob("src/ottla/common/config/*.py"):
         text = source.read_text()
-        host.write(f"opt/ottla-releases/2-sum/lib/python3/site-packages/ottla/config/{source.name}", text)
+        host.write(f"opt/ottla-releases/2-sum/lib/python3/site-packages/ottla/common/config/{source.name}", text)
         for name in unknown:
             text = text.replace(f'"{name}"', "")
-        host.write(f"opt/ottla-releases/1-sum/lib/python3/site-packages/ottla/config/{source.name}", text)
+        host.write(f"opt/ottla-releases/1-sum/lib/python3/site-packages/ottla/{package}/{source.name}", text)
 
 
 def refuses_rollback(host):
@@ -224,9 +224,10 @@ def test_a_rollback_reads_the_files_that_a_drop_in_names(host, drop_in, file, te
 
 
 @pytest.mark.slow
-def test_a_rollback_accepts_every_setting_that_the_previous_release_has(host):
+@pytest.mark.parametrize("package", ["common/config", "config"], ids=["today", "0.16.0"])
+def test_a_rollback_accepts_every_setting_that_the_previous_release_has(host, package):
     """A later release will look for today's settings in the same way."""
-    upgrade_from_a_release_without(host)
+    upgrade_from_a_release_without(host, package=package)
     names = [name for name in (*BROKER_SETTINGS, *TOPIC_SETTINGS) if name.startswith("ottla.")]
     lines = [f"{name}=ottla.example.com:1" for name in names] + ["#ottla.later=1", "ottla.later="]
     host.write("etc/ottla/server.properties", "\n".join(lines))

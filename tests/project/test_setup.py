@@ -147,9 +147,9 @@ def test_other_modules_import_lazily_instead_of_inside_functions(setup):
     assert {path.relative_to("src/ottla").as_posix() for path in others if imports_in_a_function(path)} <= {
         "testing/plugin.py",  # pytest reads every attribute of a plugin, and would so import it all in each run
         # These import modules that only some platforms or installations have.
-        "regexes/engines.py",
-        "schemas/protobuf/protoc_child.py",
-        "system/system.py",
+        "common/regexes/engines.py",
+        "common/schemas/protobuf/protoc_child.py",
+        "common/system/system.py",
         "testing/wrapped_command.py",
         "web/worker.py",
     }

@@ -8,10 +8,10 @@ from pkgutil import resolve_name
 import pytest
 
 from ottla.cli.registry import COMMANDS
-from ottla.config.broker_settings import BROKER_SETTINGS
-from ottla.config.topic_settings import TOPIC_SETTINGS
+from ottla.common.config.broker_settings import BROKER_SETTINGS
+from ottla.common.config.topic_settings import TOPIC_SETTINGS
+from ottla.common.protocol.apis import API
 from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.protocol.apis import API
 from tests.support.pages import ROOT
 
 PACKAGE = ROOT / "src/ottla"

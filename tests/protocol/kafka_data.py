@@ -10,10 +10,10 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.messages.header import RequestHeader, ResponseHeader
+from ottla.common.protocol.schema import Field, Message, Struct, StructType
 from ottla.model import format_uuid
-from ottla.protocol.apis import API
-from ottla.protocol.messages.header import RequestHeader, ResponseHeader
-from ottla.protocol.schema import Field, Message, Struct, StructType
 
 DATA = Path(__file__).parent.parent / "golden" / "messages"
 
@@ -64,7 +64,7 @@ def message_types() -> dict[str, type[Message]]:
         found[f"{api.name}Request"] = api.request
         found[f"{api.name}Response"] = api.response
     for module in INTERNAL:
-        for name, value in vars(import_module(f"ottla.protocol.internal.{module}")).items():
+        for name, value in vars(import_module(f"ottla.common.protocol.internal.{module}")).items():
             if isinstance(value, type) and issubclass(value, Message) and value is not Message:
                 found[name] = value
     return found

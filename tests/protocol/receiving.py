@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from ottla.protocol.connection import FrameReader
+from ottla.common.protocol.connection import FrameReader
 
 
 def received(reader: FrameReader, data: bytes) -> Iterator[int]:

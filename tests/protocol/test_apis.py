@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from ottla.protocol.apis import API, Api, ApiKey
+from ottla.common.protocol.apis import API, Api, ApiKey
 from tests.protocol.kafka_data import DATA
 
 with (DATA / "apis.tsv").open(newline="", encoding="utf-8") as file:
@@ -50,8 +50,6 @@ def test_messages_of_an_api_have_its_key_and_versions(api: Api) -> None:
 
 def test_table_imports_no_messages() -> None:
     """A broker pays at start only for the APIs that are used."""
-    program = (
-        "import sys, ottla.protocol.apis; print([m for m in sys.modules if m.startswith('ottla.protocol.messages')])"
-    )
+    program = "import sys, ottla.common.protocol.apis; print([m for m in sys.modules if 'protocol.messages' in m])"
     response = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert response.stdout.strip() == "[]"

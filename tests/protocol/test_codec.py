@@ -7,8 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from ottla.errors import UnsupportedVersion
-from ottla.protocol.codec import (
+from ottla.common.protocol.codec import (
     DecodeError,
     EncodeError,
     TooManyElements,
@@ -19,9 +18,9 @@ from ottla.protocol.codec import (
     encode_parts,
     encode_parts_in_steps,
 )
-from ottla.protocol.internal.metadata_records import PartitionRecord
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.fetch import (
+from ottla.common.protocol.internal.metadata_records import PartitionRecord
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
+from ottla.common.protocol.messages.fetch import (
     FetchableTopicResponse,
     FetchPartition,
     FetchRequest,
@@ -29,17 +28,18 @@ from ottla.protocol.messages.fetch import (
     FetchTopic,
     PartitionData,
 )
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.messages.produce import (
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     ProduceResponse,
     TopicProduceData,
 )
-from ottla.protocol.plans import ELEMENTS_A_STEP, StructCodec
-from ottla.protocol.primitives import UNLIMITED, WIDE_WINDOW_BYTES, Reader
-from ottla.protocol.schema import Message, UnknownTag
+from ottla.common.protocol.plans import ELEMENTS_A_STEP, StructCodec
+from ottla.common.protocol.primitives import UNLIMITED, WIDE_WINDOW_BYTES, Reader
+from ottla.common.protocol.schema import Message, UnknownTag
+from ottla.errors import UnsupportedVersion
 from tests.protocol.kafka_data import Json, Shown, golden_cases, lines, message_types
 from tests.support.memory import allocated_by
 from tests.support.turns import finish

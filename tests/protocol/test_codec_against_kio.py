@@ -6,20 +6,20 @@ from io import BytesIO
 import pytest
 from kio.serial import entity_reader, entity_writer
 
-from ottla.protocol.codec import decode, encode
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.fetch import FetchableTopicResponse, FetchResponse, PartitionData
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.metadata import (
+from ottla.common.protocol.codec import decode, encode
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
+from ottla.common.protocol.messages.fetch import FetchableTopicResponse, FetchResponse, PartitionData
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla.common.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla.common.protocol.messages.metadata import (
     MetadataResponse,
     MetadataResponseBroker,
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.schema import Message
+from ottla.common.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla.common.protocol.schema import Message
 
 TOPIC_ID = bytes(range(16))
 

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from ottla.protocol.codec import DecodeError, EncodeError, decode, decode_with_end, encode
-from ottla.protocol.schema import Field, Message, StructType, UnknownTag, Versions
+from ottla.common.protocol.codec import DecodeError, EncodeError, decode, decode_with_end, encode
+from ottla.common.protocol.schema import Field, Message, StructType, UnknownTag, Versions
 from tests.protocol.kafka_data import golden_cases, message_types
 
 INTEGERS = {"int8": (8, True), "int16": (16, True), "uint16": (16, False), "int32": (32, True), "int64": (64, True)}

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import encode
-from ottla.protocol.connection import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import encode
+from ottla.common.protocol.connection import (
     AHEAD_BYTES,
     FRONT_BYTES,
     RESTING_BYTES,
@@ -19,9 +19,9 @@ from ottla.protocol.connection import (
     InvalidFrame,
     ReceiveBuffers,
 )
-from ottla.protocol.headers import encode_response_header
-from ottla.protocol.messages.api_versions import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.common.protocol.headers import encode_response_header
+from ottla.common.protocol.messages.api_versions import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from tests.protocol.receiving import received
 
 

@@ -5,19 +5,19 @@ from pathlib import Path
 
 import pytest
 
-from ottla.protocol import flat
-from ottla.protocol.codec import FLAT, DecodeError, decode, encode
-from ottla.protocol.flat.produce import new_partition_produce_response
-from ottla.protocol.messages.fetch import FetchableTopicResponse, FetchResponse, PartitionData
-from ottla.protocol.messages.produce import (
+from ottla.common.protocol import flat
+from ottla.common.protocol.codec import FLAT, DecodeError, decode, encode
+from ottla.common.protocol.flat.produce import new_partition_produce_response
+from ottla.common.protocol.messages.fetch import FetchableTopicResponse, FetchResponse, PartitionData
+from ottla.common.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     TopicProduceData,
 )
-from ottla.protocol.plans import StructCodec
-from ottla.protocol.primitives import LOW_WINDOW_BYTES, WINDOW_BYTES, Reader, Writer
-from ottla.protocol.schema import Message, UnknownTag
+from ottla.common.protocol.plans import StructCodec
+from ottla.common.protocol.primitives import LOW_WINDOW_BYTES, WINDOW_BYTES, Reader, Writer
+from ottla.common.protocol.schema import Message, UnknownTag
 from tests.protocol.kafka_data import golden_cases, lines, message_types
 from tools import flatten
 

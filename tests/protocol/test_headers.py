@@ -5,9 +5,9 @@ from typing import cast
 
 import pytest
 
-from ottla.protocol.apis import API
-from ottla.protocol.codec import DecodeError, EncodeError, decode, encode
-from ottla.protocol.headers import (
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.codec import DecodeError, EncodeError, decode, encode
+from ottla.common.protocol.headers import (
     RequestHeader,
     decode_request_header,
     decode_response_header,
@@ -15,7 +15,7 @@ from ottla.protocol.headers import (
     encode_request_header,
     encode_response_frame,
 )
-from ottla.protocol.messages import header
+from ottla.common.protocol.messages import header
 from tests.protocol.kafka_data import Json, Shown, lines
 
 FRAMES = {

@@ -5,11 +5,16 @@ from random import Random
 import pytest
 from librt.strings import BytesWriter
 
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import DecodeError, decode
-from ottla.protocol.connection import FrameReader, ReceiveBuffers
-from ottla.protocol.headers import RequestHeader, decode_request_header, encode_request_frame, encode_response_frame
-from ottla.protocol.messages.produce import (
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import DecodeError, decode
+from ottla.common.protocol.connection import FrameReader, ReceiveBuffers
+from ottla.common.protocol.headers import (
+    RequestHeader,
+    decode_request_header,
+    encode_request_frame,
+    encode_response_frame,
+)
+from ottla.common.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
@@ -17,7 +22,7 @@ from ottla.protocol.messages.produce import (
     TopicProduceData,
     TopicProduceResponse,
 )
-from ottla.protocol.produce_frame import (
+from ottla.common.protocol.produce_frame import (
     FLEXIBLE_FROM,
     MAX_PARTITIONS,
     MAX_SHARED_BYTES,
@@ -27,8 +32,8 @@ from ottla.protocol.produce_frame import (
     ProduceFrame,
     read_produce_frame,
 )
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
 from tests.protocol.kafka_data import golden_cases
 from tests.protocol.receiving import received
 from tests.support.batches import writable_batch

@@ -5,9 +5,14 @@ from typing import Any
 
 import pytest
 
+from ottla.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
+from ottla.common.protocol.schema import ALL_VERSIONS, Field, Message, Struct, StructType, UnknownTag, Versions
 from ottla.model import format_uuid
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from ottla.protocol.schema import ALL_VERSIONS, Field, Message, Struct, StructType, UnknownTag, Versions
 from tests.protocol.kafka_data import Json, kafka_name, message_types, schemas
 
 

@@ -5,9 +5,9 @@ import json
 from pathlib import Path
 from typing import Any
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.validation import ProduceRules
 from ottla.model import TimestampType
-from ottla.records.validation import ProduceRules
 
 FOLDER = Path(__file__).parents[1] / "golden" / "records"
 

@@ -5,9 +5,7 @@ from typing import Any
 
 import pytest
 
-from ottla.errors import CorruptMessage, InvalidRecord, UnsupportedCompressionType
-from ottla.model import NO_SEQUENCE, TimestampType
-from ottla.records.batch import (
+from ottla.common.records.batch import (
     ATTRIBUTES_AT,
     BASE_SEQUENCE_AT,
     HEADER_BYTES,
@@ -17,7 +15,9 @@ from ottla.records.batch import (
     split_batches,
     stamp,
 )
-from ottla.records.legacy import split_any
+from ottla.common.records.legacy import split_any
+from ottla.errors import CorruptMessage, InvalidRecord, UnsupportedCompressionType
+from ottla.model import NO_SEQUENCE, TimestampType
 from tests.records.golden import Case, cases, hex_or_none
 from tests.support.batches import writable_batch
 

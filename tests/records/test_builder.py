@@ -11,11 +11,11 @@ from kafka.codec import has_lz4
 from kafka.record.default_records import DefaultRecordBatch as KafkaPythonBatch
 from kafka.record.default_records import DefaultRecordBatchBuilder as KafkaPythonBuilder
 
+from ottla.common.records.batch import RecordBatch, split_batches
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
+from ottla.common.records.record import Headers
 from ottla.model import TimestampType
-from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
-from ottla.records.record import Headers
 
 pytestmark = pytest.mark.slow
 

@@ -15,9 +15,9 @@ import zstandard
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from ottla.common.records.compression import Codec, deflate, inflate
+from ottla.common.records.lz4_frame import _inflate_block
 from ottla.errors import InvalidRecord
-from ottla.records.compression import Codec, deflate, inflate
-from ottla.records.lz4_frame import _inflate_block
 from tests.support.process import started
 
 SIZE_PREFIX_LOOKALIKE = b"a" * 65526 + bytes.fromhex("000000770f00000000000085a80000000000010d800000000000")

@@ -14,10 +14,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from xxhash import xxh32_intdigest
 
+from ottla.common.records.compression import Codec, deflate, inflate
+from ottla.common.records.lz4_frame import inflate_lz4
+from ottla.common.records.snappy_stream import inflate_snappy
 from ottla.errors import DecompressionLimitExceeded, InvalidRecord, UnsupportedCompressionType
-from ottla.records.compression import Codec, deflate, inflate
-from ottla.records.lz4_frame import inflate_lz4
-from ottla.records.snappy_stream import inflate_snappy
 from tests.support.memory import allocated_by
 
 PACKING = [Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD]

@@ -2,9 +2,8 @@
 
 import pytest
 
-from ottla.errors import InvalidRecord
-from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.control import (
+from ottla.common.records.batch import RecordBatch, split_batches
+from ottla.common.records.control import (
     ControlType,
     EndTransactionMarker,
     control_type_of,
@@ -13,7 +12,8 @@ from ottla.records.control import (
     kraft_control_batch,
     marker_of,
 )
-from ottla.records.record import Record
+from ottla.common.records.record import Record
+from ottla.errors import InvalidRecord
 from tests.records.golden import Case, cases
 
 

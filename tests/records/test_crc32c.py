@@ -5,7 +5,7 @@ import zlib
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.records.crc32c import crc32c
+from ottla.common.records.crc32c import crc32c
 from tests.records.golden import rows
 
 

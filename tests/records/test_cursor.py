@@ -2,13 +2,13 @@
 
 import pytest
 
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.compression import Codec, deflate, inflate
+from ottla.common.records.cursor import RecordCursor
+from ottla.common.records.reading import RecordReader
+from ottla.common.records.rules import MAX_RECORD_ERRORS, ProduceRules
+from ottla.common.records.validation import validate_produced
 from ottla.errors import InvalidRecord, RecordValidationFailed
-from ottla.records.batch import RecordBatch
-from ottla.records.compression import Codec, deflate, inflate
-from ottla.records.cursor import RecordCursor
-from ottla.records.reading import RecordReader
-from ottla.records.rules import MAX_RECORD_ERRORS, ProduceRules
-from ottla.records.validation import validate_produced
 from tests.support.batches import batch
 
 TIMESTAMPS = [5, 9, 3, 9, 7]

@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from ottla.records.batch import RecordBatch
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
-from ottla.records.excerpts import MAX_PAYLOAD_BYTES, Excerpts
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
+from ottla.common.records.excerpts import MAX_PAYLOAD_BYTES, Excerpts
 from tests.support.batches import batch
 
 JOBS = [b"job %d" % number for number in range(20)]

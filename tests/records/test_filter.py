@@ -4,12 +4,12 @@ import tracemalloc
 
 import pytest
 
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.compression import Codec
+from ottla.common.records.filter import PAUSE_EVERY_BYTES, BatchRetention, filter_batches
+from ottla.common.records.legacy import LegacyBatch, split_any
+from ottla.common.records.record import Record
 from ottla.errors import KafkaError
-from ottla.records.batch import RecordBatch
-from ottla.records.compression import Codec
-from ottla.records.filter import PAUSE_EVERY_BYTES, BatchRetention, filter_batches
-from ottla.records.legacy import LegacyBatch, split_any
-from ottla.records.record import Record
 from tests.records.golden import Case, cases, hex_or_none
 from tests.support.batches import batch as build_batch
 

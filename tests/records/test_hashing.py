@@ -1,6 +1,6 @@
 """Keys and group ids land where Kafka's clients and coordinators put them."""
 
-from ottla.records.hashing import (
+from ottla.common.records.hashing import (
     coordinator_partition,
     java_string_hash,
     murmur2,

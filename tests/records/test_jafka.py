@@ -5,9 +5,17 @@ from random import Random
 
 import pytest
 
+from ottla.common.records.compression import MAX_INFLATED_BYTES
+from ottla.common.records.jafka import (
+    MESSAGE_COST_BYTES,
+    PIECE_BYTES,
+    STEP_MESSAGES,
+    Piece,
+    SetWalk,
+    build_set,
+    entry_size,
+)
 from ottla.errors import CorruptMessage, InvalidRecord, MessageTooLarge
-from ottla.records.compression import MAX_INFLATED_BYTES
-from ottla.records.jafka import MESSAGE_COST_BYTES, PIECE_BYTES, STEP_MESSAGES, Piece, SetWalk, build_set, entry_size
 from tests.records.jafka_messages import HELLO, message, packed
 
 LIMIT = 1000

@@ -2,10 +2,10 @@
 
 import pytest
 
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.jafka_reading import Walked, count_records, fill_batch
+from ottla.common.records.reading import decode
 from ottla.errors import KafkaError
-from ottla.records.builder import BatchBuilder
-from ottla.records.jafka_reading import Walked, count_records, fill_batch
-from ottla.records.reading import decode
 from tests.records.jafka_messages import HELLO, message, packed
 
 INNER = packed(message(b"a") + message(b"") + message(b"c"))

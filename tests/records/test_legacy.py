@@ -2,10 +2,10 @@
 
 import pytest
 
+from ottla.common.records.batch import RecordBatch, next_batch_size
+from ottla.common.records.legacy import LegacyBatch, convert, split_any, valid_bytes
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError
 from ottla.model import TimestampType
-from ottla.records.batch import RecordBatch, next_batch_size
-from ottla.records.legacy import LegacyBatch, convert, split_any, valid_bytes
 from tests.records.golden import Case, cases, hex_or_none
 
 FIELDS = {

@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
+from ottla.common.records.filter import outlines
 from ottla.errors import InvalidRecord
-from ottla.records.batch import RecordBatch
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
-from ottla.records.filter import outlines
 
 FIELDS = st.none() | st.binary(max_size=200)
 RECORDS = st.lists(

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 import ottla
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.builder import BatchBuilder, assemble
+from ottla.common.records.control import ControlType, EndTransactionMarker, control_key, end_transaction_batch
+from ottla.common.records.reading import Decoded, decode
 from ottla.model import IsolationLevel
-from ottla.records.batch import RecordBatch
-from ottla.records.builder import BatchBuilder, assemble
-from ottla.records.control import ControlType, EndTransactionMarker, control_key, end_transaction_batch
-from ottla.records.reading import Decoded, decode
 from tests.support.batches import writable_batch
 
 VECTORS = Path(__file__).parents[1] / "golden" / "decoder" / "vectors.jsonl.gz"

@@ -5,8 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from librt.strings import BytesWriter
 
-from ottla.errors import InvalidRecord
-from ottla.records.record import (
+from ottla.common.records.record import (
     MIN_TIMESTAMP,
     Headers,
     Record,
@@ -17,7 +16,8 @@ from ottla.records.record import (
     wrapping_add,
     write_record,
 )
-from ottla.records.varint import varint_size
+from ottla.common.records.varint import varint_size
+from ottla.errors import InvalidRecord
 
 BASE_TIMESTAMP = 1_750_000_000_000
 INT64 = st.integers(-(1 << 63), (1 << 63) - 1)

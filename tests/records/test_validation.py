@@ -10,6 +10,17 @@ from contextlib import nullcontext
 
 import pytest
 
+from ottla.common.records.batch import (
+    ATTRIBUTES_AT,
+    CRC_AT,
+    MAX_TIMESTAMP_AT,
+    TIMESTAMP_TYPE_BIT,
+    RecordBatch,
+    stamp,
+)
+from ottla.common.records.compression import Codec
+from ottla.common.records.crc32c import crc32c
+from ottla.common.records.validation import ProduceRules, ValidatedBatch, has_transactional_batch, validate_produced
 from ottla.errors import (
     CorruptMessage,
     InvalidRecord,
@@ -19,17 +30,6 @@ from ottla.errors import (
     RecordValidationFailed,
 )
 from ottla.model import AppendOrigin
-from ottla.records.batch import (
-    ATTRIBUTES_AT,
-    CRC_AT,
-    MAX_TIMESTAMP_AT,
-    TIMESTAMP_TYPE_BIT,
-    RecordBatch,
-    stamp,
-)
-from ottla.records.compression import Codec
-from ottla.records.crc32c import crc32c
-from ottla.records.validation import ProduceRules, ValidatedBatch, has_transactional_batch, validate_produced
 from tests.records.golden import Case, cases, hex_or_none, rules_of
 from tests.support.batches import writable_batch
 

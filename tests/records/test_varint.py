@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from librt.strings import BytesWriter
 
-from ottla.records.varint import (
+from ottla.common.records.varint import (
     VarintError,
     read_varint,
     read_varlong,

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from ottla.cli.registry import run_command
-from ottla.security.development import create_setup
+from ottla.common.security.development import create_setup
 from tests.support.process import command, refused, serving
 from tests.support.registry import FREE
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ottla.client import DeadLetters, sync
 from ottla.client.registry import Schema
-from ottla.schemas.wire import frame
+from ottla.common.schemas.wire import frame
 from tests.released.snapshot import KEEP_RECORDS, ottla, pack
 from tests.support.process import started
 from tests.support.registry import serve_with_registry

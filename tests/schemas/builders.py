@@ -2,8 +2,8 @@
 
 import json
 
-from ottla.schemas.model import SchemaType, Source
-from ottla.schemas.parsing import parse
+from ottla.common.schemas.model import SchemaType, Source
+from ottla.common.schemas.parsing import parse
 
 
 def source(kind, document, references=None):

@@ -2,8 +2,8 @@ import json
 
 import pytest
 
-from ottla.schemas.model import InvalidSchema, SchemaType, Source
-from ottla.schemas.parsing import parse
+from ottla.common.schemas.model import InvalidSchema, SchemaType, Source
+from ottla.common.schemas.parsing import parse
 from tests.schemas.builders import array, avro, record, rules, source
 
 

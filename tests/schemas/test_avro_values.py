@@ -11,10 +11,10 @@ from uuid import UUID
 import fastavro
 import pytest
 
-from ottla.inputs.doubts import Doubt, Doubts
-from ottla.inputs.times import ExactTime
-from ottla.schemas.json_text import load_value
-from ottla.schemas.model import InvalidValue
+from ottla.common.inputs.doubts import Doubt, Doubts
+from ottla.common.inputs.times import ExactTime
+from ottla.common.schemas.json_text import load_value
+from ottla.common.schemas.model import InvalidValue
 from tests.schemas.builders import array, avro, record
 
 

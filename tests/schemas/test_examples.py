@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from ottla.schemas.examples import example_of
-from ottla.schemas.model import SchemaType, Source
-from ottla.schemas.parsing import parse
+from ottla.common.schemas.examples import example_of
+from ottla.common.schemas.model import SchemaType, Source
+from ottla.common.schemas.parsing import parse
 
 
 def record(name, **fields):

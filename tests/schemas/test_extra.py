@@ -3,7 +3,7 @@ import sys
 
 import pytest
 
-from ottla.schemas.extra import MissingExtra, require_extra
+from ottla.common.schemas.extra import MissingExtra, require_extra
 
 
 def test_a_missing_library_gives_one_line_with_the_install_command(monkeypatch):
@@ -16,6 +16,6 @@ def test_a_missing_library_gives_one_line_with_the_install_command(monkeypatch):
 @pytest.mark.slow
 def test_the_modules_that_commands_import_need_no_extra():
     blocked = "import sys; sys.modules.update(dict.fromkeys(['avro', 'jsonschema', 'google', 'grpc_tools']))"
-    modules = ", ".join(f"ottla.schemas.{name}" for name in ("compatibility", "parsing", "shapes", "wire"))
+    modules = ", ".join(f"ottla.common.schemas.{name}" for name in ("compatibility", "parsing", "shapes", "wire"))
     modules += ", ottla.cli.commands.produce.encoding, ottla.cli.commands.produce.replay"  # for any JSON input
     subprocess.run([sys.executable, "-c", f"{blocked}; import {modules}"], check=True)

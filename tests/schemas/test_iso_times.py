@@ -4,7 +4,7 @@ from datetime import datetime, time
 
 import pytest
 
-from ottla.schemas.iso_times import parse_iso
+from ottla.common.schemas.iso_times import parse_iso
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 
 from ottla.client.registry import Schema
 from ottla.client.registry.diff import readable_text
-from ottla.schemas.json_text import InvalidJson, load_value
+from ottla.common.schemas.json_text import InvalidJson, load_value
 
 
 def nested(depth):

@@ -6,9 +6,9 @@ from decimal import Decimal
 
 import pytest
 
-from ottla.schemas.json_text import load_value
-from ottla.schemas.model import InvalidSchema, InvalidValue, SchemaType, Source
-from ottla.schemas.parsing import parse
+from ottla.common.schemas.json_text import load_value
+from ottla.common.schemas.model import InvalidSchema, InvalidValue, SchemaType, Source
+from ottla.common.schemas.parsing import parse
 from tests.schemas.builders import json_schema, source
 
 DRAFT_4 = {"$schema": "http://json-schema.org/draft-04/schema#"}

@@ -1,6 +1,6 @@
 import pytest
 
-from ottla.schemas.compatibility import MAX_MESSAGES, Level, check
+from ottla.common.schemas.compatibility import MAX_MESSAGES, Level, check
 from tests.schemas.builders import avro, json_schema, record
 
 HISTORY = [(3, avro(record(weight="int"))), (5, avro(record(weight="int", city=("string", "Prague"))))]

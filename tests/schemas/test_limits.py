@@ -2,9 +2,9 @@
 
 import pytest
 
-from ottla.schemas import comparison, limits
-from ottla.schemas.model import InvalidSchema, InvalidValue, SchemaType, Source
-from ottla.schemas.parsing import parse
+from ottla.common.schemas import comparison, limits
+from ottla.common.schemas.model import InvalidSchema, InvalidValue, SchemaType, Source
+from ottla.common.schemas.parsing import parse
 from tests.schemas.builders import array, avro, json_schema, record, rules, source
 
 both_formats = pytest.mark.parametrize("kind", [SchemaType.AVRO, SchemaType.JSON])
@@ -191,7 +191,7 @@ def test_patterns_do_not_backtrack_in_a_comparison():
 
 
 def test_validation_ends_when_alternatives_multiply(monkeypatch):
-    monkeypatch.setattr("ottla.schemas.json_schema.validation.MAX_EXPANSION", 1000)
+    monkeypatch.setattr("ottla.common.schemas.json_schema.validation.MAX_EXPANSION", 1000)
     branch = {"properties": {"next": {"$ref": "#"}}, "type": "object"}
     with pytest.raises(InvalidValue, match="too many steps"):
         json_schema({"anyOf": [branch, branch]}).encode(nested(50))

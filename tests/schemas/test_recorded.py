@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.schemas.model import InvalidSchema, SchemaType, Source
-from ottla.schemas.parsing import parse
-from ottla.schemas.wire import guid_of
+from ottla.common.schemas.model import InvalidSchema, SchemaType, Source
+from ottla.common.schemas.parsing import parse
+from ottla.common.schemas.wire import guid_of
 
 RECORDED = json.loads((Path(__file__).parents[1] / "golden/schemas/compatibility.json").read_text())
 FORMATS = [SchemaType.AVRO, SchemaType.JSON]

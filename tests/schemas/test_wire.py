@@ -1,7 +1,7 @@
 import pytest
 
-from ottla.schemas.model import InvalidValue, Reference, SchemaType
-from ottla.schemas.wire import Framed, frame, frame_in_header, guid_of, unframe
+from ottla.common.schemas.model import InvalidValue, Reference, SchemaType
+from ottla.common.schemas.wire import Framed, frame, frame_in_header, guid_of, unframe
 
 GUID = "000102030405060708090a0b0c0d0e0f"
 DASHED = "00010203-0405-0607-0809-0a0b0c0d0e0f"

@@ -6,7 +6,7 @@ import json
 import msgpack
 import pytest
 
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 from ottla.search import connect_types, fields, wrappers
 from ottla.search.decoding import Decoder
 from ottla.search.errors import Unexaminable

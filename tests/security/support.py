@@ -6,14 +6,17 @@ from contextlib import asynccontextmanager
 
 from ottla.client.config.properties import ClientProperties
 from ottla.client.network.dialer import open_connection
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.create_delegation_token import CreateDelegationTokenRequest, CreateDelegationTokenResponse
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.security.sasl.jaas import format_jaas_config
-from ottla.security.sasl.scram import ScramClient
-from ottla.security.tls.certificates import create_authority, issue_certificate
-from ottla.system.addresses import LOCAL_HOSTS
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.create_delegation_token import (
+    CreateDelegationTokenRequest,
+    CreateDelegationTokenResponse,
+)
+from ottla.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla.common.security.sasl.jaas import format_jaas_config
+from ottla.common.security.sasl.scram import ScramClient
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.system.addresses import LOCAL_HOSTS
 
 PASSWORD = "hunter2-secret"
 CA = create_authority()

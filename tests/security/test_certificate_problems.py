@@ -11,10 +11,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from ottla.client.errors import ConnectionLost
+from ottla.common.health.health import ProblemKind
+from ottla.common.security.tls.certificates import KeyPair, create_authority, issue_certificate
+from ottla.common.system.addresses import LOCAL_HOSTS
 from ottla.dialects.rejections import MEMORY_SECONDS, MIN_HANG_UPS, Rejections
-from ottla.health.health import ProblemKind
-from ottla.security.tls.certificates import KeyPair, create_authority, issue_certificate
-from ottla.system.addresses import LOCAL_HOSTS
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import BROKER, CA, TLS_CLIENT, TLS_LISTENER, asynchronous, principal

@@ -5,9 +5,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, load_pem_private_key, pkcs12
 
 from ottla.client.errors import ConnectionLost
-from ottla.security.tls.certificates import create_authority, issue_certificate
-from ottla.security.tls.chains import build_chain, check_client_usage
-from ottla.security.tls.names import distinguished_name
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.security.tls.chains import build_chain, check_client_usage
+from ottla.common.security.tls.names import distinguished_name
 from ottla.testing.cluster import running_broker
 from tests.security.support import BROKER, CA, TLS, TLS_CLIENT, asynchronous, key_store, principal
 

@@ -7,7 +7,7 @@ import pytest
 from ottla.client import ClientProperties
 from ottla.client.network.renewal import current_context
 from ottla.client.security.oauth import _ClientCredentials
-from ottla.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
 from ottla.testing.cluster import running_broker
 from tests.client.registry.scripted import scripted_registry
 from tests.security.support import BROKER, CA, TLS, TLS_CLIENT, TRUST, asynchronous, principal

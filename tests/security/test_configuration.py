@@ -8,13 +8,13 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.client.config.properties import ClientProperties
-from ottla.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig, ConfigError
-from ottla.config.environment import environment_properties
-from ottla.config.java_classes import BUILT_IN_CLASSES
-from ottla.config.properties import read_properties
+from ottla.common.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig, ConfigError
+from ottla.common.config.environment import environment_properties
+from ottla.common.config.java_classes import BUILT_IN_CLASSES
+from ottla.common.config.properties import read_properties
+from ottla.common.security.development import create_setup
+from ottla.common.security.sasl.jaas import KERBEROS_MODULE, LOGIN_MODULES
 from ottla.errors import SaslAuthenticationFailed, UnsupportedSaslMechanism
-from ottla.security.development import create_setup
-from ottla.security.sasl.jaas import KERBEROS_MODULE, LOGIN_MODULES
 from ottla.server import StartError
 from ottla.testing.cluster import running_broker
 from tests.security.support import PASSWORD, PLAIN_JAAS, SASL, TLS, TLS_LISTENER, asynchronous, login, principal
@@ -236,6 +236,6 @@ def test_a_plaintext_broker_and_client_import_no_security_code():
         from ottla.testing.cluster import broker_in_thread
         with broker_in_thread() as running, Admin(running.address) as admin:
             admin.list_topics()
-        print(sorted({"cryptography", "jwt", "ottla.security"} & sys.modules.keys()))
+        print(sorted({"cryptography", "jwt", "ottla.common.security"} & sys.modules.keys()))
     """
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"

@@ -16,11 +16,11 @@ from ottla.cli.common.output import Refused
 from ottla.client import ConnectionSettings
 from ottla.client.registry import RegistryClient, RegistryError, RegistrySettings
 from ottla.client.security.oauth import TOKEN_URL, token_source
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.values import ConfigError
-from ottla.security.sasl.jwks import JWKS_URL
-from ottla.security.sasl.jwt_validation import SignedTokenValidator
-from ottla.security.tls import contexts
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.values import ConfigError
+from ottla.common.security.sasl.jwks import JWKS_URL
+from ottla.common.security.sasl.jwt_validation import SignedTokenValidator
+from ottla.common.security.tls import contexts
 from ottla.testing.clock import ManualClock
 from tests.client.registry.scripted import scripted_registry
 from tests.install import mail_server

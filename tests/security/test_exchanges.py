@@ -5,13 +5,13 @@ import re
 import jwt
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.security.sasl import scram
+from ottla.common.security.sasl.exchange import Identity, Reply
+from ottla.common.security.sasl.jwt_validation import UnsignedTokenValidator
+from ottla.common.security.sasl.oauthbearer import InvalidToken, OAuthBearerServer, client_message
+from ottla.common.security.sasl.server import checks_signatures
 from ottla.errors import SaslAuthenticationFailed
-from ottla.security.sasl import scram
-from ottla.security.sasl.exchange import Identity, Reply
-from ottla.security.sasl.jwt_validation import UnsignedTokenValidator
-from ottla.security.sasl.oauthbearer import InvalidToken, OAuthBearerServer, client_message
-from ottla.security.sasl.server import checks_signatures
 from ottla.testing.clock import ManualClock
 
 MECHANISM, ANN, OWNER = "SCRAM-SHA-256", Identity("User:ann"), Identity("User:owner", 1, is_delegation_token=True)

@@ -2,11 +2,11 @@
 
 import threading
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.health.health import Health
-from ottla.security.sasl.jwks import JWKS_URL, SigningKeys
-from ottla.security.tls.contexts import client_context
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.health.health import Health
+from ottla.common.security.sasl.jwks import JWKS_URL, SigningKeys
+from ottla.common.security.tls.contexts import client_context
 from ottla.testing.clock import ManualClock
 from tests.support.polling import wait_until
 

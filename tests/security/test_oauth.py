@@ -85,7 +85,7 @@ class Provider(HTTPServer):
 @pytest.fixture
 def provider(monkeypatch):
     monkeypatch.setenv("no_proxy", "127.0.0.1")
-    monkeypatch.setattr("ottla.security.sasl.jwks.WAIT_SECONDS", 60)  # after it, a login uses the old keys
+    monkeypatch.setattr("ottla.common.security.sasl.jwks.WAIT_SECONDS", 60)  # after it, a login uses the old keys
     with Provider() as server:
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server

@@ -11,18 +11,18 @@ from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Admin, ClusterSettings, Producer
 from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ConnectionLost
-from ottla.errors import IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.alter_user_scram_credentials import (
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     ScramCredentialDeletion,
 )
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.security.sasl import scram
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
+from ottla.common.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla.common.security.sasl import scram
+from ottla.errors import IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import (

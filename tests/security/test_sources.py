@@ -6,9 +6,9 @@ import pytest
 
 from ottla.client.config.profiles import read_profile, write_profile
 from ottla.client.config.properties import ClientProperties
-from ottla.config.broker_config import BrokerConfig, ConfigError
-from ottla.config.properties import decode_properties, syntax_warnings
-from ottla.security.sasl.jaas import format_jaas_config
+from ottla.common.config.broker_config import BrokerConfig, ConfigError
+from ottla.common.config.properties import decode_properties, syntax_warnings
+from ottla.common.security.sasl.jaas import format_jaas_config
 from ottla.testing.cluster import running_broker
 from tests.security.support import BROKER, CA, PASSWORD, PLAIN_JAAS, SASL, TLS, asynchronous, login
 from tests.support.acls import AUTHORIZER

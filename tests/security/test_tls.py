@@ -18,16 +18,16 @@ from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.errors import ConnectionLost
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
+from ottla.common.protocol.messages.fetch import FetchResponse
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.security.tls.contexts import client_context
+from ottla.common.security.tls.names import distinguished_name
+from ottla.common.security.tls.principals import PrincipalMapper
+from ottla.common.security.tls.server import ServerTls
+from ottla.common.system.addresses import LOCAL_HOSTS
 from ottla.engines.base import StartError
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.fetch import FetchResponse
-from ottla.security.tls.certificates import create_authority, issue_certificate
-from ottla.security.tls.contexts import client_context
-from ottla.security.tls.names import distinguished_name
-from ottla.security.tls.principals import PrincipalMapper
-from ottla.security.tls.server import ServerTls
-from ottla.system.addresses import LOCAL_HOSTS
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import (
@@ -232,7 +232,7 @@ async def test_a_key_and_a_chain_that_are_renewed_a_moment_apart_cause_no_error(
 
 @asynchronous
 async def test_a_renewal_that_stays_incomplete_is_an_error(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("ottla.security.tls.server.RENEWAL_SECONDS", 0)
+    monkeypatch.setattr("ottla.common.security.tls.server.RENEWAL_SECONDS", 0)
     async with running_broker(TLS_LISTENER | two_files(tmp_path, BROKER)) as running:
         (tmp_path / "key").write_text(ALICE.key)
         assert await presented_name(running) == await presented_name(running) == "broker"
@@ -357,5 +357,5 @@ async def test_an_expired_client_certificate_cannot_resume_a_session(monkeypatch
         session, is_resumed = await asyncio.to_thread(request, running.address, session)
         assert is_resumed
         later = SimpleNamespace(time=lambda: time.time() + 366 * 86400, monotonic=time.monotonic)
-        monkeypatch.setattr("ottla.security.tls.server.time", later)
+        monkeypatch.setattr("ottla.common.security.tls.server.time", later)
         assert await asyncio.to_thread(request, running.address, session) is None

@@ -15,33 +15,33 @@ import pytest
 from click.testing import CliRunner
 
 from ottla.cli.registry import cli
-from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.messages.offset_commit import (
+from ottla.common.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from ottla.common.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla.common.protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from ottla.common.protocol.messages.list_groups import ListGroupsRequest
+from ottla.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.messages.offset_delete import (
+from ottla.common.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from ottla.protocol.messages.offset_fetch import (
+from ottla.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
-from ottla.protocol.messages.sync_group import SyncGroupRequest
-from ottla.protocol.schema import Message
-from ottla.records.batch import split_batches
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest
+from ottla.common.protocol.schema import Message
+from ottla.common.records.batch import split_batches
 from ottla.testing.cluster import running_broker
 from tests.support.wire import Peer, WireBroker
 

@@ -13,8 +13,8 @@ from click.testing import CliRunner
 
 from ottla.cli.registry import cli
 from ottla.client.sync import Admin, Consumer, Producer
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId, TopicPartition
 from ottla.server import Server, StartError

@@ -13,8 +13,8 @@ import pytest
 import ottla
 from ottla import _version
 from ottla.client.sync import Admin
-from ottla.health.health import Health
-from ottla.health.installation import Installation
+from ottla.common.health.health import Health
+from ottla.common.health.installation import Installation
 from tests.support.polling import wait_until
 from tests.support.process import command, serving
 from tests.support.web import FREE, request
@@ -55,7 +55,7 @@ def test_another_release_is_a_warning_until_code_is_needed(health, tmp_path, tex
     import_module("ottla.late")
 
 
-@pytest.mark.parametrize("text", [None, "from ottla.health.health import newer_name"])
+@pytest.mark.parametrize("text", [None, "from ottla.common.health.health import newer_name"])
 def test_a_module_that_cannot_be_loaded_is_an_outage_until_it_can(health, tmp_path, text):
     with changed(tmp_path / "late.py", text):
         assert not health.problems()

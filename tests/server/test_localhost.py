@@ -10,8 +10,8 @@ import pytest
 from starlette.responses import Response
 
 from ottla.client.admin import Admin
-from ottla.config.broker_config import BrokerConfig
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.server import Server
 from ottla.testing import host as test_host
 from ottla.testing.options import Options

@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.health.health import ProblemKind
+from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.errors import KafkaStorageError
-from ottla.health.health import ProblemKind
 from ottla.model import TopicPartition
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.server import Server, StartError
 from ottla.storage import directory_watch
 from ottla.storage.fs.files import LocalFileSystem

@@ -14,8 +14,8 @@ from click.testing import CliRunner
 
 from ottla.cli.registry import cli
 from ottla.client import Admin, Producer
-from ottla.config.broker_config import BrokerConfig
-from ottla.records.batch import split_batches
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.records.batch import split_batches
 from ottla.server import Server, StartError
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.tools.repair import repair_partition

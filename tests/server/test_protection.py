@@ -5,7 +5,7 @@ import pytest
 from ottla.acls import Acl, Operation, Resource
 from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
-from ottla.config.broker_config import STANDARD_AUTHORIZER
+from ottla.common.config.broker_config import STANDARD_AUTHORIZER
 from tests.simulation.scripted import simulated
 from tests.support.process import OTTLA, command, refused, serving, started
 

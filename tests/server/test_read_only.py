@@ -11,10 +11,8 @@ from typing import Any
 import pytest
 
 from ottla.broker.read_only import refuse_change
-from ottla.config.broker_config import BrokerConfig
-from ottla.errors import UnknownTopicOrPartition
-from ottla.model import OFFSETS_TOPIC, TopicPartition
-from ottla.protocol.messages import (
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.protocol.messages import (
     alter_client_quotas,
     alter_configs,
     alter_replica_log_dirs,
@@ -28,12 +26,14 @@ from ottla.protocol.messages import (
     offset_delete,
     update_features,
 )
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
-from ottla.protocol.messages.fetch import PartitionData
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.schema import Message
-from ottla.records.crc32c import crc32c
+from ottla.common.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from ottla.common.protocol.messages.fetch import PartitionData
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.protocol.schema import Message
+from ottla.common.records.crc32c import crc32c
+from ottla.errors import UnknownTopicOrPartition
+from ottla.model import OFFSETS_TOPIC, TopicPartition
 from ottla.server import Server, StartError
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.config.replication import REPLICATION_FACTORS, replication_problems
+from ottla.common.config.replication import REPLICATION_FACTORS, replication_problems
 from tests.support.polling import wait_until
 from tests.support.process import OTTLA, SECONDS, command, refused, serving
 

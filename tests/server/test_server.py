@@ -10,8 +10,8 @@ from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.quorum import QuorumListener
 from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.resource_type import ResourceType
 from ottla.dialects.listener import ProtocolListener
 from ottla.model import TopicPartition
 from ottla.server import Server, StartError

@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 import pytest
 
 from ottla.broker.metadata.records import FeatureLevelRecord, encode_record
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.records.batch import split_batches
+from ottla.common.records.builder import BatchBuilder
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.batch import split_batches
-from ottla.records.builder import BatchBuilder
 from ottla.server import METADATA_FORMAT_LEVEL, Server, StartError
 
 pytestmark = pytest.mark.slow

@@ -2,8 +2,8 @@
 
 import asyncio
 
+from ottla.common.records.batch import CRC_AT, split_batches
 from ottla.errors import KafkaStorageError
-from ottla.records.batch import CRC_AT, split_batches
 from ottla.storage.tools.repair import repair_partition
 from tests.simulation.clients.producers import TransactionalProducer
 from tests.simulation.loop import MINUTE

@@ -4,8 +4,8 @@ import errno
 import os
 from functools import partial
 
+from ottla.common.system.system import SyncNotStarted
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
-from ottla.system.system import SyncNotStarted
 from ottla.testing.faults.filesystem import PowerCut
 from ottla.testing.memory import MemoryFile, MemoryFileSystem
 

@@ -6,8 +6,8 @@ A random cut rarely hits the moment between an early acknowledgement and its syn
 import re
 from types import SimpleNamespace
 
+from ottla.common.records.crc32c import crc32c
 from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, format_uuid
-from ottla.records.crc32c import crc32c
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
 from ottla.storage.journal.layout import decode_entries, decode_key, read_frames, read_header
 from tests.simulation.model import Violation

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from ottla.health.waits import AWAITED_SECONDS
+from ottla.common.health.waits import AWAITED_SECONDS
 from tests.simulation.model import require
 
 NOTICED_SECONDS = AWAITED_SECONDS + 2

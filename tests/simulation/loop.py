@@ -6,7 +6,7 @@ import itertools
 from collections import deque, namedtuple
 from contextvars import ContextVar
 
-from ottla.health.waits import AwaitedWork
+from ottla.common.health.waits import AwaitedWork
 from ottla.testing.faults.filesystem import PowerCut
 from tests.simulation.model import Violation, require
 

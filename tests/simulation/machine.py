@@ -4,7 +4,7 @@ import asyncio
 import contextvars
 
 from ottla.broker.runtime.stalls import Stalls
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.server import Server, StartError
 from ottla.testing.faults.filesystem import PowerCut
 from tests.simulation.disk import Disk

@@ -4,9 +4,8 @@ import asyncio
 from contextlib import suppress
 
 from ottla import errors
-from ottla.config.mirror_mark import PROMOTING, MirrorMark
-from ottla.model import PRODUCER_ID_RANGE_BITS, IsolationLevel
-from ottla.protocol.mirror import (
+from ottla.common.config.mirror_mark import PROMOTING, MirrorMark
+from ottla.common.protocol.mirror import (
     ChangedTopic,
     CopiedPartition,
     MirrorRequest,
@@ -14,10 +13,11 @@ from ottla.protocol.mirror import (
     as_tags,
     from_payload,
 )
-from ottla.protocol.mirror_tag import find_payload
-from ottla.records.batch import RecordBatch, stamp
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.records.reading import decode
+from ottla.common.protocol.mirror_tag import find_payload
+from ottla.common.records.batch import RecordBatch, stamp
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.common.records.reading import decode
+from ottla.model import PRODUCER_ID_RANGE_BITS, IsolationLevel
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import FETCH_BYTES, topics_field
 from tests.simulation.faults import Faults

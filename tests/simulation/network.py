@@ -4,9 +4,9 @@ import asyncio
 from collections import deque
 from types import SimpleNamespace
 
+from ottla.common.protocol.apis import API, ApiKey
 from ottla.dialects.listener import ProtocolListener
 from ottla.errors import NetworkException, error_for_code
-from ottla.protocol.apis import API, ApiKey
 from tests.support.share import build
 from tests.support.wire import frame, read_response
 

@@ -5,8 +5,8 @@ import gc
 
 import pytest
 
-from ottla.health.health import ProblemKind
-from ottla.health.waits import BACKGROUND_SECONDS
+from ottla.common.health.health import ProblemKind
+from ottla.common.health.waits import BACKGROUND_SECONDS
 from ottla.storage.flush import flusher
 from tests.simulation.audit import Auditor
 from tests.simulation.hangs import NOTICED_SECONDS, hang_disk

@@ -3,8 +3,8 @@
 from posixpath import dirname
 
 from ottla.broker.metadata.lost_ids import EPOCH_MARGIN
+from ottla.common.health.health import ProblemKind
 from ottla.engines.storage_tools import take_survey
-from ottla.health.health import ProblemKind
 from ottla.model import METADATA_PARTITION
 from ottla.storage.tools.verify import Verdict, Verifier
 from ottla.testing.memory import MemoryFileSystem

@@ -84,7 +84,7 @@ class World:
             "ottla.storage.backup.responder.POLL_SECONDS": HOUR,  # `backups.py` makes the broker look
             "ottla.storage.backup.responder.MIN_FREE_BYTES": 1024,
             "ottla.storage.disk_reserve.RESERVE_BYTES": 256,
-            "ottla.config.validators.PLAUSIBLE_LIMIT_BYTES": 0,
+            "ottla.common.config.validators.PLAUSIBLE_LIMIT_BYTES": 0,
             "os.urandom": Random(self.random.random()).randbytes,
             "time.sleep": self.threads.sleep,
             **self.thresholds,

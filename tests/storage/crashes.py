@@ -14,12 +14,12 @@ from itertools import pairwise
 from pathlib import Path
 from random import Random
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.builder import BatchBuilder
 from ottla.engine import Ticket
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
-from ottla.records.batch import RecordBatch
-from ottla.records.builder import BatchBuilder
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import MetaProperties
 from ottla.storage.manager import LogManager

@@ -5,11 +5,11 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import split_batches
+from ottla.common.records.control import ControlType, marker_of
 from ottla.engine import ReadLimit
 from ottla.model import ProducerIdentity, TxnMarker
-from ottla.records.batch import split_batches
-from ottla.records.control import ControlType, marker_of
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.inventory import remove_inventory
 from ottla.storage.tools.partition_files import read_partition

@@ -8,12 +8,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import RecordBatch, split_batches
 from ottla.engine import Pending, ReadLimit, ReadResult, Sync
 from ottla.model import TopicId, TopicPartition
-from ottla.records.batch import RecordBatch, split_batches
 from ottla.storage.flush.flusher import Flusher
 from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
 from ottla.storage.fs.files import FileSystem, LocalFileSystem

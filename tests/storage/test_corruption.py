@@ -10,10 +10,10 @@ from random import Random
 
 import pytest
 
+from ottla.common.records.batch import HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT, split_batches
+from ottla.common.records.jafka import GZIP, build_set
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId
-from ottla.records.batch import HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT, split_batches
-from ottla.records.jafka import GZIP, build_set
 from ottla.storage.tools.gaps import MARKER_BYTES
 from ottla.storage.tools.repair import repair_partition
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.system import system
 from ottla.model import TopicPartition
 from ottla.storage.loader import DEFERRED_BYTES, MANY_LOGS
-from ottla.system import system
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk

@@ -7,11 +7,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.system.system import preallocate
 from ottla.errors import KafkaStorageError
 from ottla.server import Server
 from ottla.storage.disk_reserve import RESERVE_BYTES, DiskReserve
-from ottla.system.system import preallocate
 from tests.support.batches import batch
 from tests.support.polling import until
 from tests.support.small_disk import BLOCK_BYTES, SmallDisk

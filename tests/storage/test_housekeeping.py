@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit
 from ottla.model import TopicId, TopicPartition
 from ottla.storage import maintenance

@@ -5,11 +5,11 @@ from random import Random
 import pytest
 
 from ottla.broker.groups.shard import NewestRecords
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.compression import Codec
 from ottla.engine import Shard, StateRecord
 from ottla.errors import KafkaStorageError
 from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
-from ottla.records.compression import Codec
 from ottla.storage import state_store
 from ottla.storage.state_store import LocalStateStore
 from ottla.testing.clock import START_WALL_MS, ManualClock

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import Shard, StateRecord
 from ottla.model import SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, TopicId, TopicPartition
 from ottla.storage import state_store

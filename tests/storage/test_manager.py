@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import split_batches
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.engine import LogOffsets, ReadLimit, RecordLog
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, AppendOrigin, TopicId, TopicPartition
-from ottla.records.batch import split_batches
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.fs.file_names import MOVED_MARKER
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.manager import LogManager

@@ -2,8 +2,8 @@
 
 import pytest
 
+from ottla.common.health.health import ProblemKind
 from ottla.errors import KafkaStorageError
-from ottla.health.health import ProblemKind
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TP
 

@@ -5,7 +5,7 @@ from itertools import product
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, OPERATIONS, Acl, AclFilter, Operation, Permission, Resource
 from ottla.broker.metadata.alter_scram_users import CredentialDeletion
 from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.config.broker_config import STANDARD_AUTHORIZER
+from ottla.common.config.broker_config import STANDARD_AUTHORIZER
 
 AUTHORIZER = {"authorizer.class.name": STANDARD_AUTHORIZER}
 AS_SUPER_USER = AUTHORIZER | {"super.users": ANONYMOUS}

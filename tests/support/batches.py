@@ -2,7 +2,7 @@
 
 import time
 
-from ottla.records.builder import BatchBuilder
+from ottla.common.records.builder import BatchBuilder
 from ottla.testing.clock import START_WALL_MS
 
 

@@ -5,24 +5,24 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
-from ottla.protocol.internal.framing import encode_versioned
-from ottla.protocol.messages.describe_groups import DescribedGroup, DescribeGroupsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from ottla.protocol.messages.offset_commit import (
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
+from ottla.common.protocol.internal.framing import encode_versioned
+from ottla.common.protocol.messages.describe_groups import DescribedGroup, DescribeGroupsRequest
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
+from ottla.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from ottla.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.messages.offset_fetch import (
+from ottla.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
 )
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from tests.support.wire import Peer, WireBroker
 
 MEMBER_ID_REQUIRED: Final = 79

@@ -43,7 +43,7 @@ def _bsd_flock(descriptor, operation):
     _fcntl(descriptor, F_OFD_SETLK, struct.pack("@hhqqi0q", kind, os.SEEK_SET, 0, 0, 0))
 
 
-assert "ottla.system.system" not in sys.modules, "the plugin must be loaded first"
+assert "ottla.common.system.system" not in sys.modules, "the plugin must be loaded first"
 patch("shutil._USE_CP_SENDFILE", False).start()
 patch("shutil._USE_CP_COPY_FILE_RANGE", False, create=True).start()
 for module, names in LINUX_ONLY.items():
@@ -54,4 +54,4 @@ fcntl.F_FULLFSYNC = F_FULLFSYNC
 fcntl.fcntl = _fcntl_with_full_sync
 fcntl.flock = _bsd_flock
 with patch("sys.platform", "darwin"):
-    importlib.import_module("ottla.system.system")
+    importlib.import_module("ottla.common.system.system")

@@ -17,7 +17,7 @@ READY = "ottla ready on "
 SECONDS = 20.0
 
 if sys.platform == "win32":
-    from ottla.system.win32 import interpreter
+    from ottla.common.system.win32 import interpreter
     from tests.support.windows import press
 
     KILL, TERM = signal.SIGTERM, signal.SIGBREAK

@@ -1,7 +1,7 @@
 """Protobuf schemas for tests."""
 
-from ottla.schemas.model import SchemaType, Source
-from ottla.schemas.protobuf.schema import parse
+from ottla.common.schemas.model import SchemaType, Source
+from ottla.common.schemas.protobuf.schema import parse
 
 PROTO2 = 'syntax = "proto2"; '
 PROTO3 = 'syntax = "proto3"; '

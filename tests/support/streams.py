@@ -1,12 +1,12 @@
 """Members of a streams group that send one request per call, to Ottla or Kafka."""
 
-from ottla.protocol.messages.offset_commit import (
+from ottla.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.messages.streams_group_describe import StreamsGroupDescribeRequest
-from ottla.protocol.messages.streams_group_heartbeat import (
+from ottla.common.protocol.messages.streams_group_describe import StreamsGroupDescribeRequest
+from ottla.common.protocol.messages.streams_group_heartbeat import (
     CopartitionGroup,
     KeyValue,
     StreamsGroupHeartbeatRequest,

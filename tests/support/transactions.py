@@ -4,20 +4,20 @@ import asyncio
 from collections import Counter
 
 from ottla import decode
-from ottla.errors import KafkaError, error_for_code
-from ottla.model import IsolationLevel
-from ottla.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
-from ottla.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnTopic
-from ottla.protocol.messages.describe_transactions import DescribeTransactionsRequest
-from ottla.protocol.messages.end_txn import EndTxnRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic
-from ottla.protocol.messages.txn_offset_commit import (
+from ottla.common.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from ottla.common.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnTopic
+from ottla.common.protocol.messages.describe_transactions import DescribeTransactionsRequest
+from ottla.common.protocol.messages.end_txn import EndTxnRequest
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic
+from ottla.common.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
+from ottla.errors import KafkaError, error_for_code
+from ottla.model import IsolationLevel
 from tests.support.batches import batch
 from tests.support.wire import fetch_request, produce_request
 

@@ -12,33 +12,37 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
-from ottla.clock import Clock
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP
-from ottla.protocol.apis import API
-from ottla.protocol.codec import decode_with_end, encode
-from ottla.protocol.headers import RequestHeader, decode_response_header, encode_request_header
-from ottla.protocol.messages.create_topics import (
+from ottla.common.clock import Clock
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.codec import decode_with_end, encode
+from ottla.common.protocol.headers import RequestHeader, decode_response_header, encode_request_header
+from ottla.common.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
-from ottla.protocol.messages.list_offsets import (
+from ottla.common.protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+)
+from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
+from ottla.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from ottla.protocol.messages.produce import (
+from ottla.common.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     TopicProduceData,
 )
-from ottla.protocol.schema import Message
-from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.crc32c import crc32c
+from ottla.common.protocol.schema import Message
+from ottla.common.records.batch import RecordBatch, split_batches
+from ottla.common.records.crc32c import crc32c
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.support.batches import batch
 

@@ -5,12 +5,12 @@ import sys
 
 import pytest
 
-from ottla.system.extensions import load_extension
+from ottla.common.system.extensions import load_extension
 
 
 def test_the_package_around_an_extension_is_not_run() -> None:
     program = (
-        "import sys; from ottla.system.extensions import load_extension;"
+        "import sys; from ottla.common.system.extensions import load_extension;"
         "print(load_extension('fastcrc', 'fastcrc').crc32.iscsi(b'123456789'), 'fastcrc' in sys.modules)"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)

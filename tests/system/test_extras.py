@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from ottla.system import extras
-from ottla.system.extras import install_advice
+from ottla.common.system import extras
+from ottla.common.system.extras import install_advice
 
 PIP = [sys.executable, "-m", "pip", "install"]
 

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from ottla.client.network.connection import _enable_keepalive
-from ottla.system import system
+from ottla.common.system import system
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the calls of Linux")
 

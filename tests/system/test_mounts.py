@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from ottla.system.mounts import Mount, read_mounts
+from ottla.common.system.mounts import Mount, read_mounts
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="its file names are not bytes")

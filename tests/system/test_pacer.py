@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.system.pacer import MAX_PAUSE_SECONDS, Pacer
+from ottla.common.system.pacer import MAX_PAUSE_SECONDS, Pacer
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.system.pauses import Pause, extend_retention
+from ottla.common.system.pauses import Pause, extend_retention
 
 PAUSES = [Pause(100, 1000), Pause(1010, 2000)]
 

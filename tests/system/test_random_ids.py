@@ -2,7 +2,7 @@
 
 from uuid import RFC_4122, UUID
 
-from ottla.system.random_ids import random_below, random_uuid
+from ottla.common.system.random_ids import random_below, random_uuid
 
 
 def test_a_random_uuid_is_one_of_version_4() -> None:

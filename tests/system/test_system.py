@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from ottla.client.sync import Consumer, Producer
-from ottla.system import system
+from ottla.common.system import system
 from ottla.testing.cluster import broker_in_thread
 
 pytestmark = pytest.mark.slow
@@ -127,8 +127,8 @@ def test_a_borrowed_socket_leaves_its_descriptor_open():
 
 
 COUNT_FAULTS = """
-import resource, ottla.system.system
-ottla.system.system.retain_freed_memory()
+import resource, ottla.common.system.system
+ottla.common.system.system.retain_freed_memory()
 for attempt in range(5):
     before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
     buffers = [b"x" * (2**20 + attempt) for _ in range(3)]

@@ -4,7 +4,7 @@ from decimal import Decimal
 import pytest
 
 from ottla.client import sync
-from ottla.inputs.doubts import Doubts
+from ottla.common.inputs.doubts import Doubts
 from ottla.tables import read_topic
 from ottla.tables.printing import json_texts
 from ottla.tables.queries import sql

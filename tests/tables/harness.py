@@ -2,8 +2,8 @@
 
 import json
 
+from ottla.common.records.record import Record
 from ottla.model import TopicPartition
-from ottla.records.record import Record
 from ottla.tables.ranges import RecordChunk
 from ottla.tables.sampling import ScanOptions
 from ottla.tables.scan import TopicScan

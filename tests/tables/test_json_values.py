@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 from ottla.tables import RecordMismatch, TableError
 from ottla.tables.columns import JSON, NO_FIELDS, ReadAs, leaves_of, replaced
 from ottla.tables.formats import json_values

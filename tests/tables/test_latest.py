@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 
 from ottla.client import sync
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 from ottla.tables import TableError, latest, read_topic
 from ottla.tables.ranges import RecordChunk
 

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.registry import RegistryClient, RegistrySettings, RegistryUnavailable, Schema
-from ottla.schemas.wire import frame, frame_in_header
+from ottla.common.schemas.wire import frame, frame_in_header
 from ottla.tables import RecordMismatch, TableError, read_topic
 from ottla.tables.columns import JSON
 from tests.cli.harness import Ottla

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import confluent_kafka
 import pytest
 
-from ottla.protocol.apis import API
+from ottla.common.protocol.apis import API
 from tests.support.wire import frame, read_response
 
 QUICK = {"retry.backoff.ms": 5, "reconnect.backoff.ms": 5, "reconnect.backoff.max.ms": 20, "log_level": 0}

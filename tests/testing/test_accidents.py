@@ -10,8 +10,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from ottla.client import GroupSettings, ProducerSettings, TopicPartition, sync
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.errors import KafkaError, NotEnoughReplicasAfterAppend
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.testing import EmbeddedBroker, WaitTimeout
 from tests.support.batches import batch
 from tests.support.pages import OTTLA, ROOT, left_to

@@ -7,14 +7,14 @@ from confluent_kafka import KafkaException, TopicPartition
 
 from ottla.cli.registry import run_command
 from ottla.client import sync
-from ottla.errors import NotEnoughReplicasAfterAppend, UnknownMemberId, UnknownTopicOrPartition
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.offset_commit import (
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest
+from ottla.common.protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest
+from ottla.errors import NotEnoughReplicasAfterAppend, UnknownMemberId, UnknownTopicOrPartition
 from ottla.testing import EmbeddedBroker, WaitTimeout
 from ottla.testing.disturbance_names import NONE_HAPPENED, parse_disturbances
 from tests.support import streams

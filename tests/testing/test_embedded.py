@@ -15,9 +15,9 @@ import pytest
 
 from ottla.client import Consumer, Producer, sync
 from ottla.client.registry import InvalidValue, RegistryClient, RegistryDeserializer, RegistrySerializer, Schema
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
+from ottla.common.system.system import CAN_SHARE_BOUND_PORTS
 from ottla.errors import KafkaError
-from ottla.system.system import CAN_SHARE_BOUND_PORTS
 from ottla.testing import EmbeddedBroker, ManualClock, WaitTimeout, broker_in_thread, running_broker
 
 

@@ -5,16 +5,20 @@ import selectors
 import pytest
 
 from ottla import errors
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla.common.protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopics,
+)
+from ottla.common.protocol.schema import StructType
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.protocol.apis import API
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics
-from ottla.protocol.schema import StructType
 from tests.support.batches import batch
 from tests.support.wire import batches_of, fetch_request, produce_request
 

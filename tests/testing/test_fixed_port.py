@@ -11,8 +11,8 @@ from cryptography.x509 import load_pem_x509_certificate
 
 from ottla.cli.registry import run_command
 from ottla.client.sync import Admin
-from ottla.config.environment import apache_properties
-from ottla.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.config.environment import apache_properties
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
 from ottla.testing.fixed_port import FixedPortBroker
 from tests.support.pages import OTTLA, ROOT, left_to
 from tests.support.ports import find_free_port, is_open

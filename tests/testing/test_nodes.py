@@ -8,8 +8,8 @@ import pytest
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 from ottla.client import TopicPartition, sync
+from ottla.common.protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla.errors import InvalidReplicationFactor, NotCoordinator, NotEnoughReplicas
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla.testing import EmbeddedBroker
 from tests.support.batches import batch
 from tests.support.polling import wait_until

@@ -13,13 +13,13 @@ import pytest
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from ottla.client import GroupSettings, sync
-from ottla.errors import KafkaError
-from ottla.protocol.internal.consumer_protocol import (
+from ottla.common.protocol.internal.consumer_protocol import (
     ConsumerProtocolAssignment,
     ConsumerProtocolAssignmentTopicPartition,
 )
-from ottla.protocol.internal.framing import encode_versioned
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from ottla.common.protocol.internal.framing import encode_versioned
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from ottla.errors import KafkaError
 from ottla.testing import embedded
 from tests.support import group_wire
 from tests.support.wire import Peer

@@ -10,7 +10,7 @@ from confluent_kafka.admin import AdminClient
 
 from ottla.cli.registry import run_command
 from ottla.client.sync import Admin
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.testing import EmbeddedBroker, broker_in_thread
 from ottla.testing.fixed_port import FixedPortBroker
 from tests.support.pages import OTTLA

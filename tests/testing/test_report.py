@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from ottla.cli.registry import run_command
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.testing.error_log import MAX_ENTRIES
 from tests.support.pages import OTTLA
 

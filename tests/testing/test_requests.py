@@ -5,10 +5,10 @@ from confluent_kafka.admin import AdminClient
 from kafka.protocol.broker_version_data import BROKER_API_VERSIONS
 
 from ottla.client import ProducerSettings, sync
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.testing.versions.releases import CHANGES, release_versions
 
 

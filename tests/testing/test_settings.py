@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from ottla.cli.registry import run_command
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 from ottla.testing import EmbeddedBroker, broker_in_thread
 from tests.support.registry import Api
 

@@ -14,9 +14,9 @@ from ottla.client.admin import NewTopic
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.network.dialer import open_connection
 from ottla.client.sync import Admin, Producer
+from ottla.common.schemas.model import InvalidSchema
+from ottla.common.schemas.protobuf.protoc import Protoc
 from ottla.errors import InvalidTopicException
-from ottla.schemas.model import InvalidSchema
-from ottla.schemas.protobuf.protoc import Protoc
 from ottla.testing import EmbeddedBroker
 from ottla.testing.cluster import broker_in_thread, running_broker
 from tests.support.polling import wait_until

@@ -11,7 +11,7 @@ import click
 from ottla.cli.common.options import ClientOption
 from ottla.cli.serve.command import serve_parser
 from ottla.client.config.properties import PROPERTIES
-from ottla.inputs.mistakes import Mistake
+from ottla.common.inputs.mistakes import Mistake
 from tools.reference.commands import example_lines, leaf_commands
 from tools.reference.json_shapes import LINES, SHAPES, format_shape
 

@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 
-SOURCE = Path(__file__).parents[2] / "src/ottla/health/health.py"
+SOURCE = Path(__file__).parents[2] / "src/ottla/common/health/health.py"
 HEAD = """\
 # Problem kinds
 
-This page is generated from `src/ottla/health/health.py` by `make docs`.
+This page is generated from `src/ottla/common/health/health.py` by `make docs`.
 
 These are the values of `kind` in the metric `ottla_problems`. An outage makes the broker not ready, and a warning does
 not; see [Monitoring](../operations/monitoring.md#problems). A problem ends by itself after its cause, unless its

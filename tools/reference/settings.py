@@ -3,15 +3,15 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from ottla.config.documentation import SECTIONS, facts, has_effect, sentence
-from ottla.config.notes import NO_EFFECT
-from ottla.config.setting import Scope, Setting
+from ottla.common.config.documentation import SECTIONS, facts, has_effect, sentence
+from ottla.common.config.notes import NO_EFFECT
+from ottla.common.config.setting import Scope, Setting
 from ottla.errors import ERRORS
 
 SETTINGS_HEAD: Final = """\
 # Settings
 
-This page is generated from the tables in `src/ottla/config/` by `make docs`.
+This page is generated from the tables in `src/ottla/common/config/` by `make docs`.
 
 Names, types, defaults and allowed values are Apache Kafka 4.4's. Times and sizes are in the unit that the name ends in.
 The settings that Ottla ignores are [listed at the end](#settings-without-effect).

@@ -29,8 +29,11 @@ from ottla.broker.runtime.stalls import Stalls
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.broker.security.authorizer import Authorizer
 from ottla.broker.topics import Topic, Topics
-from ottla.clock import Clock, Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Clock, Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.health.health import Health, ProblemKind
+from ottla.common.health.retries import TaskRetries
+from ottla.common.system.random_ids import random_below, random_uuid
 from ottla.engine import (
     CoordinatorStore,
     LogDirectories,
@@ -48,8 +51,6 @@ from ottla.errors import (
     RecordValidationFailed,
     UnknownTopicOrPartition,
 )
-from ottla.health.health import Health, ProblemKind
-from ottla.health.retries import TaskRetries
 from ottla.model import (
     NO_OFFSET,
     OFFSETS_TOPIC,
@@ -58,7 +59,6 @@ from ottla.model import (
     TopicPartition,
     TxnMarker,
 )
-from ottla.system.random_ids import random_below, random_uuid
 
 if TYPE_CHECKING:
     from ottla.broker.admin.administration import Administration

@@ -16,6 +16,8 @@ from ottla.broker.runtime.background import BackgroundWork
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably, wait_for
+from ottla.common.health.health import ProblemKind
+from ottla.common.health.retries import TaskRetries
 from ottla.engine import (
     CoordinatorStore,
     Shard,
@@ -25,8 +27,6 @@ from ottla.errors import (
     CoordinatorNotAvailable,
     RequestTimedOut,
 )
-from ottla.health.health import ProblemKind
-from ottla.health.retries import TaskRetries
 from ottla.model import (
     OFFSETS_TOPIC,
     SHARE_GROUP_STATE_TOPIC,

@@ -9,9 +9,9 @@ import struct
 from typing import Final, NamedTuple
 
 from ottla.broker.partition import Partition
+from ottla.common.records.batch import HEADER_BYTES, PRODUCER_ID_AT
 from ottla.errors import OutOfOrderSequenceNumber
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, ProducerIdentity, TopicPartition
-from ottla.records.batch import HEADER_BYTES, PRODUCER_ID_AT
 
 MAX_ENTRIES: Final = 100_000
 """Bounds the memory used for producers that never retry."""

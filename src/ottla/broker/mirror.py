@@ -11,6 +11,9 @@ from ottla.broker.broker import Broker
 from ottla.broker.mirror_state import MirrorState
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.mirror import FILLER_OFFSETS
+from ottla.common.records.batch import RecordBatch, split_batches
+from ottla.common.records.builder import empty_batch
 from ottla.engine import Ticket
 from ottla.errors import (
     CorruptMessage,
@@ -20,9 +23,6 @@ from ottla.errors import (
     PolicyViolation,
 )
 from ottla.model import FIRST_RESERVED_PRODUCER_ID, PRODUCER_ID_RANGE_BITS, IsolationLevel
-from ottla.protocol.mirror import FILLER_OFFSETS
-from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.builder import empty_batch
 
 MAX_GAP: Final = 2**44
 """No checksum covers a base offset, and a corrupt one must not create millions of segments."""

@@ -4,8 +4,8 @@ from typing import Final
 
 from ottla.errors import PolicyViolation
 from ottla.model import NO_OFFSET
-lazy from ottla.config.mirror_mark import COPYING, PROMOTING, MirrorMark
-lazy from ottla.config.values import ConfigError
+lazy from ottla.common.config.mirror_mark import COPYING, PROMOTING, MirrorMark
+lazy from ottla.common.config.values import ConfigError
 
 SILENCE_SECONDS: Final = 30.0
 """A running copier reports more often than this."""

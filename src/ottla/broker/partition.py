@@ -9,7 +9,8 @@ from typing import Final
 
 from ottla.broker.mirror_state import MirrorState, refuse_write
 from ottla.broker.runtime.lease import Lease
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.validation import ProduceRules, ValidatedBatch, validate_produced
 from ottla.engine import (
     AbortedTransaction,
     EpochEndOffset,
@@ -45,7 +46,6 @@ from ottla.model import (
     TopicPartition,
     TxnMarker,
 )
-from ottla.records.validation import ProduceRules, ValidatedBatch, validate_produced
 
 NO_OFFSETS = LogOffsets(NO_OFFSET, NO_OFFSET, NO_OFFSET, NO_OFFSET)
 NO_LEADER = -1

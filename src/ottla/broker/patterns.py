@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Final
 
+from ottla.common.regexes.engines import compile_regex
+from ottla.common.regexes.translation import InvalidPattern
 from ottla.errors import InvalidRegularExpression
-from ottla.regexes.engines import compile_regex
-from ottla.regexes.translation import InvalidPattern
 
 MAX_PATTERN_LENGTH: Final = 16_384
 MAX_PATTERN_MEMORY_BYTES: Final = 256 * 1024

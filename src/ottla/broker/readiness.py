@@ -1,7 +1,7 @@
 """Conditions in which a running broker accepts connections but cannot serve its clients."""
 
 from ottla.broker.broker import Broker
-from ottla.config.replication import REPLICATION_FACTORS, replication_problems
+from ottla.common.config.replication import REPLICATION_FACTORS, replication_problems
 
 
 def readiness_problems(broker: Broker) -> list[str]:

@@ -7,9 +7,9 @@ and a cluster unhealthy for a day. Only the broker knows of these losses: the la
 from collections.abc import Iterator
 
 from ottla.broker.broker import Broker
-from ottla.config.required_groups import parse_groups
-from ottla.config.topic_settings import REQUIRED_GROUPS
-from ottla.health.report import LossKind, ReportedProblem
+from ottla.common.config.required_groups import parse_groups
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.health.report import LossKind, ReportedProblem
 
 
 def recent_losses(broker: Broker) -> list[ReportedProblem]:

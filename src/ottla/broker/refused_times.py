@@ -6,7 +6,7 @@ If the broker's clock is wrong, every batch is refused, so each topic is named o
 import logging
 from typing import Final
 
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.errors import InvalidTimestamp, RecordValidationFailed
 from ottla.model import TopicPartition
 

@@ -9,6 +9,7 @@ from ottla.broker.metadata.image import TopicImage
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
 from ottla.broker.partition import Partition
 from ottla.broker.read_only import refuse_change
+from ottla.common.health.health import Health, Problem, ProblemKind
 from ottla.engine import (
     RecordLog,
 )
@@ -18,7 +19,6 @@ from ottla.errors import (
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
-from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import (
     ZERO_TOPIC_ID,
     TopicId,

@@ -12,10 +12,10 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.peer_calls import PeerCalls
 from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.broker.topics import Topics
-from ottla.clock import Clock, Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Clock, Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.health.health import Health
 from ottla.engine import Offload, StartOffsetsReply, Ticket
-from ottla.health.health import Health
 from ottla.model import TopicPartition
 
 

@@ -15,7 +15,7 @@ from ottla.cli.habits import common_option_length, option_remedy, similar_comman
 lazy from ottla._build import version_line
 lazy from ottla.cli.common.output import FAILED, describe_invalid, describe_os_error, say, say_error
 lazy from ottla.cli.serve.command import main
-lazy from ottla.config.redaction import hide_stray_secrets
+lazy from ottla.common.config.redaction import hide_stray_secrets
 
 PROGRAM: Final = "ottla"
 COMPLETE_VARIABLE: Final = "_OTTLA_COMPLETE"

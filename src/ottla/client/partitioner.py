@@ -11,7 +11,7 @@ from itertools import accumulate
 from typing import Final, Protocol
 from zlib import crc32
 
-from ottla.records.hashing import partition_for_key
+from ottla.common.records.hashing import partition_for_key
 
 __all__ = ["Partitioner", "StickyChoice", "choose_partition", "partition_for_key"]
 

@@ -7,8 +7,8 @@ from typing import Any, Final, Generic, NoReturn
 
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.type_variables import ReadT, SentT
-from ottla.records.record import Headers
-from ottla.schemas.json_keys import refuse_merged_keys
+from ottla.common.records.record import Headers
+from ottla.common.schemas.json_keys import refuse_merged_keys
 
 Serializer = Callable[[SentT], bytes | bytearray | memoryview | str | None]
 """Called with a key or value that is not None. Text that it returns is sent as UTF-8."""

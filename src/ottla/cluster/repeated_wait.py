@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from ottla.health.waits import OutsideWait
+from ottla.common.health.waits import OutsideWait
 
 RETRY_SECONDS: Final = 5.0
 """A failed request that is still needed is repeated within this time."""

@@ -20,8 +20,8 @@ from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.store.database_store import DATABASE_STORE, DatabaseStore
 from ottla.cluster.store.interface import Store
 from ottla.cluster.store.object_store import ObjectStore
+from ottla.common.system.random_ids import random_uuid
 from ottla.model import format_uuid
-from ottla.system.random_ids import random_uuid
 
 MARKER_KEY: Final = "ottla-cluster.json"
 CLAIM_KEY: Final = "ottla-owner.json"

@@ -13,7 +13,8 @@ from starlette.responses import Response
 from starlette.routing import Mount, Route
 from starlette.types import Receive, Scope, Send
 
-from ottla.clock import Clock, SystemClock
+from ottla.common.clock import Clock, SystemClock
+from ottla.common.inputs.doubts import Doubts
 from ottla.console.access_token import RequireToken
 from ottla.console.guard import Guard
 from ottla.console.pages import (
@@ -36,7 +37,6 @@ from ottla.console.settings import ConsoleSettings
 from ottla.console.static_files import static_routes
 from ottla.console.visit import Page, Visit, cookie_name
 from ottla.errors import SaslAuthenticationFailed
-from ottla.inputs.doubts import Doubts
 from ottla.web.hosts import HostRules
 
 TIMEOUT_SECONDS: Final = 30

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from ottla.client.worker.letters import letter_format
+from ottla.common.records.record import Record
 from ottla.console.formats import PREVIEW_BYTES
-from ottla.records.record import Record
 from ottla.search.parts import CONTROL_CHARACTER, as_integer
 
 _ERROR_HEADERS: Final = {

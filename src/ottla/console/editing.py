@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from ottla.common.inputs.doubts import Doubts, only_warning
+from ottla.common.records.record import Headers
+from ottla.common.schemas.wire import unframe
 from ottla.console.formats import content, size
 from ottla.console.forms import parse_pairs
 from ottla.console.queries.writing import ChosenSchema
-from ottla.inputs.doubts import Doubts, only_warning
-from ottla.records.record import Headers
-from ottla.schemas.wire import unframe
 from ottla.search.parts import MESSAGE_PACK, Part, as_text
 from ottla.search.wrappers import json_as_message_pack
 

@@ -4,7 +4,7 @@ import json
 import re
 from typing import Final, NamedTuple
 
-from ottla.inputs.times import format_time
+from ottla.common.inputs.times import format_time
 from ottla.search.parts import CONTROL_CHARACTER, ENVELOPE, MESSAGE_PACK, Part, as_integer, as_text
 
 UNKNOWN: Final = "–"

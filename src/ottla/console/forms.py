@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 
 from starlette.responses import Response
 
+from ottla.common.inputs.doubts import Doubt, Doubts
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.visit import Visit
-from ottla.inputs.doubts import Doubt, Doubts
 
 
 class FormField(NamedTuple):

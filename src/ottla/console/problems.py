@@ -5,9 +5,9 @@ from typing import Final, NamedTuple
 from ottla import errors
 from ottla.client.admin.offset_reset import ResetRefused
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
-from ottla.inputs.doubts import Doubt, Refusal
-from ottla.inputs.times import InvalidTime
-from ottla.protocol.primitives import EncodeError
+from ottla.common.inputs.doubts import Doubt, Refusal
+from ottla.common.inputs.times import InvalidTime
+from ottla.common.protocol.primitives import EncodeError
 from ottla.search.errors import SearchError
 
 

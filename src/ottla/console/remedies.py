@@ -7,8 +7,8 @@ also be shown to a visitor who may not see the message. Text between backticks i
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from ottla.health.health import ProblemKind
-from ottla.health.report import LossKind
+from ottla.common.health.health import ProblemKind
+from ottla.common.health.report import LossKind
 
 
 class Advice(NamedTuple):

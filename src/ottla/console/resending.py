@@ -23,13 +23,13 @@ from ottla.client.errors import RefusedWithBatch
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.common.inputs.wording import count_text
+from ottla.common.records.record import Record
 from ottla.console.problems import EXPECTED, PageProblem, Rejected, explain
 from ottla.console.queries.browsing import RecordRow, Search, examine_all, row_of
 from ottla.console.queries.letters import Replayed
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError, MessageTooLarge, RecordListTooLarge
-from ottla.inputs.wording import count_text
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.record import Record
 from ottla.search.decoding import Decoder, lacks_schema
 from ottla.search.fetching import Ranges, count, log_ranges, read_ranges
 from ottla.search.unexamined import Unexamined

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from ottla.client.admin.admin import Admin
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.console.cursors import Cursors
 from ottla.console.queries.activity import Activity
 from ottla.console.queries.health import HealthWatch

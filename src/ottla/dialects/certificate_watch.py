@@ -10,12 +10,12 @@ import time
 from concurrent.futures import Future
 from typing import Final, NamedTuple
 
+from ottla.common.health.health import Health, Problem, ProblemKind
+from ottla.common.security.tls.server import ServerTls
+from ottla.common.security.tls.stores import KeyStore
+from ottla.common.security.tls.trial import find_defect, find_lost_trust, lacks_name
 from ottla.dialects.rejections import Rejections
 from ottla.dialects.work_queue import WorkQueue
-from ottla.health.health import Health, Problem, ProblemKind
-from ottla.security.tls.server import ServerTls
-from ottla.security.tls.stores import KeyStore
-from ottla.security.tls.trial import find_defect, find_lost_trust, lacks_name
 
 TRIAL_SECONDS: Final = 60.0
 """How often an unchanged certificate is tried again, because the dates of its chain begin and end."""

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 
 from ottla.broker.broker import Broker
-from ottla.config.listeners import JAFKA, JAFKA_HTTP, LITE, Listener
+from ottla.common.config.listeners import JAFKA, JAFKA_HTTP, LITE, Listener
+from ottla.common.protocol.connection import ReceiveBuffers
+from ottla.common.system.random_ids import random_below
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Dialect
-from ottla.protocol.connection import ReceiveBuffers
-from ottla.system.random_ids import random_below
 lazy from ottla.broker.adapters.jafka_topics import ByteLogs, JafkaTopics, JafkaTopicSettings
 lazy from ottla.dialects.jafka.handlers import JafkaHandlers
 lazy from ottla.dialects.jafka.http import JafkaHttpDialect

@@ -18,11 +18,11 @@ from typing import Final, Protocol
 
 from ottla.broker.metadata.client_quotas import CONNECTION_RATE, ClientQuotas
 from ottla.broker.security.quotas import Buckets
-from ottla.clock import Clock, Timer, Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.values import INT32_MAX
-from ottla.health.health import Problem, ProblemKind
-from ottla.system.system import descriptor_limit, has_free_descriptor
+from ottla.common.clock import Clock, Timer, Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.values import INT32_MAX
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.system.system import descriptor_limit, has_free_descriptor
 
 _log = logging.getLogger(__name__)
 

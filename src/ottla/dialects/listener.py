@@ -12,16 +12,16 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Self
 
 from ottla.broker.runtime.response_memory import ResponseMemory
-from ottla.clock import Clock, Timer, Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.values import Value
+from ottla.common.clock import Clock, Timer, Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.values import Value
+from ottla.common.system.addresses import IPV6_LOOPBACK
+from ottla.common.system.system import allow_rebinding
 from ottla.dialects.connection_gate import IPV4_BYTES, ConnectionGate, canonical_address, packed_address
 from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Dialect, Peer
 from ottla.dialects.stream import Stream
 from ottla.engine import Offload
-from ottla.system.addresses import IPV6_LOOPBACK
-from ottla.system.system import allow_rebinding
 
 DEFAULT_BACKLOG: Final = 1024
 DUAL_STACK_HOSTS: Final = ("", "::")

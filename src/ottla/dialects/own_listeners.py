@@ -6,14 +6,14 @@ from collections.abc import Sequence
 lazy from cryptography.hazmat.primitives.serialization import Encoding
 
 from ottla.broker.broker import Broker
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.listeners import Listener
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.listeners import Listener
 from ottla.dialects.listener import ProtocolListener
 from ottla.web.link import ListenerTarget
 from ottla.web.listening import reachable_host
+lazy from ottla.common.security.sasl.server import checks_signatures
+lazy from ottla.common.security.tls.server import ServerTls
 lazy from ottla.dialects.secure import SecureListeners
-lazy from ottla.security.sasl.server import checks_signatures
-lazy from ottla.security.tls.server import ServerTls
 
 
 class OwnListeners:

@@ -15,7 +15,14 @@ from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
 from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.peer_identity import MECHANISM
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.connection import ReceiveBuffers
+from ottla.common.security.sasl.scram import CredentialStore, ScramServer
+from ottla.common.security.sasl.server import ServerMechanism
+from ottla.common.security.tls.certificates import KeyPair
+from ottla.common.security.tls.server import ServerTls
+from ottla.common.system.addresses import LOCAL_HOSTS
 from ottla.dialects.connection_gate import ConnectionGate
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.authentication import SaslDialect
@@ -30,13 +37,6 @@ from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.tls import TlsDialect
 from ottla.dialects.work_queue import WorkQueue
 from ottla.errors import NetworkException
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.connection import ReceiveBuffers
-from ottla.security.sasl.scram import CredentialStore, ScramServer
-from ottla.security.sasl.server import ServerMechanism
-from ottla.security.tls.certificates import KeyPair
-from ottla.security.tls.server import ServerTls
-from ottla.system.addresses import LOCAL_HOSTS
 
 MAX_CONNECTIONS: Final = 4096
 

@@ -13,8 +13,8 @@ import math
 import ssl
 from typing import Final
 
-from ottla.clock import Clock
-from ottla.system.addresses import is_ip_address
+from ottla.common.clock import Clock
+from ottla.common.system.addresses import is_ip_address
 
 MEMORY_SECONDS: Final = 300.0
 """Long enough for an operator whose client has failed to look at the cluster's health."""

@@ -16,10 +16,10 @@ import logging
 from typing import Final, Protocol
 
 from ottla.broker.runtime.heap import PEAK_BYTES, HeapTrimmer
-from ottla.clock import Clock, Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.memory_budgets import scaled
-from ottla.protocol.connection import AHEAD_BYTES, ReceiveBuffers
+from ottla.common.clock import Clock, Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.memory_budgets import scaled
+from ottla.common.protocol.connection import AHEAD_BYTES, ReceiveBuffers
 
 DEFAULT_LIMIT_BYTES: Final = 64 * 1024 * 1024
 LARGE_REQUEST_BYTES: Final = 32 * 1024

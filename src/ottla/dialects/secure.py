@@ -8,21 +8,21 @@ from functools import partial
 
 from ottla.broker.broker import Broker
 from ottla.broker.security.credentials import MetadataCredentials
-from ottla.config.listeners import Listener
-from ottla.config.values import ConfigError
+from ottla.common.config.listeners import Listener
+from ottla.common.config.values import ConfigError
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.security.sasl.server import load_mechanisms
+from ottla.common.system.addresses import IPV4_LOOPBACK
 from ottla.dialects.kafka.authentication import SaslDialect
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.scram_logins import ScramLogins
 from ottla.dialects.session import Dialect
 from ottla.dialects.work_queue import WorkQueue
 from ottla.engine import Offload
-from ottla.health.health import Problem, ProblemKind
-from ottla.security.sasl.server import load_mechanisms
-from ottla.system.addresses import IPV4_LOOPBACK
+lazy from ottla.common.security.tls.server import ServerTls
+lazy from ottla.common.security.tls.trial import lacks_name
 lazy from ottla.dialects.certificate_watch import Audience, CertificateWatch
 lazy from ottla.dialects.tls import TlsDialect
-lazy from ottla.security.tls.server import ServerTls
-lazy from ottla.security.tls.trial import lacks_name
 
 _log = logging.getLogger(__name__)
 

@@ -22,12 +22,12 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, cast
 
 from ottla.broker.runtime.response_memory import SPAN_BYTES, ResponseMemory
-from ottla.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.health.waits import AwaitedWork
+from ottla.common.system.system import SEND_MORE, BorrowedSocket, send_file
 from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Encryption, Part, Session
 from ottla.engine import FileSpan, Offload
-from ottla.health.waits import AwaitedWork
-from ottla.system.system import SEND_MORE, BorrowedSocket, send_file
 
 SENDFILE_FROM_BYTES: Final = 32 * 1024
 """Smaller spans are cheaper to read and join into one write."""

@@ -12,11 +12,11 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.common.security.tls.contexts import describe_error
+from ottla.common.security.tls.server import ServerTls
 from ottla.dialects.rejections import Rejections, asks_for
 from ottla.dialects.session import Channel, Dialect, Peer, Session
 from ottla.dialects.work_queue import WorkQueue
-from ottla.security.tls.contexts import describe_error
-from ottla.security.tls.server import ServerTls
 
 RECEIVE_BYTES: Final = 256 * 1024
 SLICE_BYTES: Final = 64 * 1024

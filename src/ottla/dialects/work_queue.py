@@ -5,8 +5,8 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Final
 
+from ottla.common.health.waits import AwaitedWork
 from ottla.engine import Offload
-from ottla.health.waits import AwaitedWork
 
 MAX_THREADS: Final = 2
 

@@ -10,8 +10,8 @@ from ottla.broker.local_peers import LocalPeers
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.runtime.peers import Peers
+from ottla.common.health.health import Health
 from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog, RetentionGuard
-from ottla.health.health import Health
 lazy from ottla.broker.adapters.jafka_topics import ByteLogs
 lazy from ottla.storage.backup.responder import BackupStatus
 lazy from ottla.storage.cleanup.size_cap import CapUsage

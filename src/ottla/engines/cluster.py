@@ -7,7 +7,6 @@ from contextlib import AsyncExitStack, contextmanager
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.metadata.restore_mark import read_pauses
-from ottla.clock import Clock
 from ottla.cluster.control.plane import ControlPlane
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.log import ClusterLog, ClusterStateStore
@@ -17,12 +16,13 @@ from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.limits import Limits
 from ottla.cluster.services import Services, open_services
-from ottla.config.broker_config import SINGLE_CAP_IN_CLUSTER, BrokerConfig
-from ottla.config.size_cap import SINGLE_CAP
+from ottla.common.clock import Clock
+from ottla.common.config.broker_config import SINGLE_CAP_IN_CLUSTER, BrokerConfig
+from ottla.common.config.size_cap import SINGLE_CAP
+from ottla.common.health.health import Health, Problem, ProblemKind
+from ottla.common.records.compression import Codec
 from ottla.engine import Offload, RetentionGuard
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
-from ottla.health.health import Health, Problem, ProblemKind
-from ottla.records.compression import Codec
 lazy from ottla.broker.adapters.jafka_topics import ByteLogs
 lazy from ottla.storage.remote import CapUsage
 

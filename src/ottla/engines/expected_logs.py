@@ -6,16 +6,16 @@ from functools import cache
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.restore_mark import read_restore_mark
 from ottla.broker.metadata.state import MetadataState
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
-from ottla.config.resource_type import ResourceType
-from ottla.config.retention_settings import required_settings
-from ottla.config.values import INT64_MAX
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.retention_settings import required_settings
+from ottla.common.config.values import INT64_MAX
+from ottla.common.protocol.primitives import DecodeError
+from ottla.common.records.batch import RecordBatch
 from ottla.engines.local import assigned_partitions
 from ottla.errors import KafkaError
 from ottla.model import METADATA_PARTITION
-from ottla.protocol.primitives import DecodeError
-from ottla.records.batch import RecordBatch
 from ottla.storage.backup.state import CopyState, read_retention, read_state
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.segments import MetadataSegments

@@ -24,17 +24,18 @@ from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.broker.metadata.records import encode_record
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
 from ottla.broker.metadata.restore_mark import begin_pause, decide_end_of_pause, read_pauses
-from ottla.clock import Clock, Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
-from ottla.config.retention_settings import format_retention
+from ottla.common.clock import Clock, Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.retention_settings import format_retention
+from ottla.common.records.compression import Codec
+from ottla.common.system.random_ids import random_uuid
 from ottla.engine import Offload, RetentionGuard, StateRecord
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.engines.host_name import local_host_name
 from ottla.engines.protection import check_protection
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import TRANSACTION_TOPIC, TopicId, TopicPartition, format_uuid
-from ottla.records.compression import Codec
 from ottla.storage.backup.responder import BackupResponder, BackupStatus
 from ottla.storage.backup.state import (
     check_usable,
@@ -63,7 +64,6 @@ from ottla.storage.logdir.reserve import release_reserve, renew_reserve
 from ottla.storage.manager import LogManager
 from ottla.storage.partitions.registry import directory_paths
 from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
-from ottla.system.random_ids import random_uuid
 lazy from ottla.broker.adapters.jafka_topics import ByteLogs, take_over
 lazy from ottla.storage.cleanup.size_cap import CapUsage
 lazy from ottla.storage.fs.read_only import OverlayFileSystem, ReadOnlyFiles

@@ -9,10 +9,10 @@ from contextlib import suppress
 
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.state import MetadataState
+from ottla.common.protocol.primitives import DecodeError
 from ottla.engines.expected_logs import replay_batches
 from ottla.errors import KafkaError
 from ottla.model import METADATA_TOPIC, ZERO_TOPIC_ID
-from ottla.protocol.primitives import DecodeError
 from ottla.storage.fs.file_names import CUT_MARKER
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.checkpoint_files import read_topic_id

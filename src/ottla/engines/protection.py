@@ -3,10 +3,10 @@
 from typing import Final
 
 from ottla.broker.metadata.image import MetadataView
-from ottla.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig
-from ottla.config.retention_settings import describe_vanished_retention
+from ottla.common.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig
+from ottla.common.config.retention_settings import describe_vanished_retention
+from ottla.common.system.addresses import is_loopback_host
 from ottla.engines.base import StartError
-from ottla.system.addresses import is_loopback_host
 
 _AUTHORIZER: Final = "authorizer.class.name"
 

@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 
 from ottla.broker.runtime.loop import LoopOffload, LoopTimers
-from ottla.clock import SystemClock
 from ottla.cluster.tools.import_source import ImportSource
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import SystemClock
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.engines.local import LocalEngine
 from ottla.storage.backup.manifest import find_manifest
 from ottla.storage.backup.state import read_backup_time, read_retention, read_state

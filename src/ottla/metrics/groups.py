@@ -12,8 +12,8 @@ from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.share.offsets import ShareProgress
 from ottla.broker.runtime.loop import run_steps
 from ottla.broker.topics import Topic
+from ottla.common.health.lag import sum_lags
 from ottla.errors import KafkaError
-from ottla.health.lag import sum_lags
 from ottla.metrics.lag import LagReader
 from ottla.metrics.scrape import Family, Scrape
 from ottla.model import OFFSETS_TOPIC, TopicPartition

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 
 from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
+from ottla.common.health.lag import partition_lag
+from ottla.common.records.reading import Aborted, RecordReader, split_readable
 from ottla.errors import KafkaError
-from ottla.health.lag import partition_lag
 from ottla.model import NO_TIMESTAMP_MS, IsolationLevel, TopicPartition
-from ottla.records.reading import Aborted, RecordReader, split_readable
 lazy from ottla.metrics.remote_logs import RemoteLogs
 
 LOOKUP_SECONDS: Final = 3.0

@@ -6,11 +6,11 @@ from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
+from ottla.common.protocol.apis import API
 from ottla.dialects.kafka.request_monitor import RequestMonitor
 from ottla.dialects.listener import ProtocolListener
 from ottla.dialects.request_memory import RequestMemory
 from ottla.metrics.scrape import Family, Scrape
-from ottla.protocol.apis import API
 lazy from ottla.dialects.secure import SecureListeners
 
 _LISTENER: Final = ("listener",)

@@ -6,11 +6,11 @@ from typing import Any, Final
 from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
 from ottla.cluster.control.peer_network import PeerNetwork
+from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla.common.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla.common.protocol.schema import Message
 from ottla.errors import LeaderNotAvailable
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.schema import Message
 
 TIMEOUT_SECONDS: Final = 2.0
 

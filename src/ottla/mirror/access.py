@@ -18,9 +18,9 @@ from typing import Final
 
 from ottla.acls import WILDCARD, Acl, AclFilter, Pattern, Resource
 from ottla.client.admin.users import QuotaEntity
+from ottla.common.inputs.doubts import only_warning
+from ottla.common.inputs.wording import some
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
-from ottla.inputs.doubts import only_warning
-from ottla.inputs.wording import some
 from ottla.mirror.model import ACLS, QUOTAS, Selection
 from ottla.mirror.side import Side
 

@@ -13,8 +13,8 @@ from itertools import batched
 from typing import Final
 
 from ottla.client.requests.results import all_or_raise
+from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError
-from ottla.inputs.wording import some
 from ottla.mirror.model import by_reason
 from ottla.mirror.resume import (
     DIVERGED,

@@ -10,7 +10,9 @@ from contextlib import suppress
 from itertools import batched
 from typing import Final, NamedTuple
 
-from ottla.config.mirror_mark import COPYING, MirrorMark
+from ottla.common.config.mirror_mark import COPYING, MirrorMark
+from ottla.common.inputs.wording import some
+from ottla.common.protocol.mirror import CopiedPartition
 from ottla.errors import (
     ClusterAuthorizationFailed,
     InvalidProducerIdMapping,
@@ -21,7 +23,6 @@ from ottla.errors import (
     PolicyViolation,
     TopicAuthorizationFailed,
 )
-from ottla.inputs.wording import some
 from ottla.mirror.access import AccessCopier
 from ottla.mirror.comparison import UP_TO_DATE, describe, judge_conflicts
 from ottla.mirror.creation import create_mirror
@@ -44,7 +45,6 @@ from ottla.mirror.settings import copy_settings, failures_of, report_left_out
 from ottla.mirror.side import Copy, Side
 from ottla.mirror.survey import Mirror, Original, Survey, check_selection, check_target, read_mirrors, take_survey
 from ottla.model import TopicId, TopicPartition
-from ottla.protocol.mirror import CopiedPartition
 
 TICK_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 0.5

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 from ottla.client.admin.admin import NewTopic
 from ottla.client.network.metadata import TopicInfo
-from ottla.config.mirror_mark import MirrorMark
-from ottla.config.topic_settings import MIRROR
+from ottla.common.config.mirror_mark import MirrorMark
+from ottla.common.config.topic_settings import MIRROR
 from ottla.errors import InvalidReplicationFactor, KafkaError, TopicAlreadyExists
 from ottla.mirror.model import wall_ms
 from ottla.mirror.side import Side

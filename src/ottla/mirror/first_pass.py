@@ -3,13 +3,13 @@
 The mirror would have dropped those records too, since it starts where its original does.
 """
 
+from ottla.common.protocol.mirror import CopiedPartition
+from ottla.common.records.batch import stamp
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.errors import KafkaError
 from ottla.mirror.model import wall_ms
 from ottla.mirror.resume import CopyPosition, Pair, Verdict, overtaken
 from ottla.mirror.side import Copy, Side
-from ottla.protocol.mirror import CopiedPartition
-from ottla.records.batch import stamp
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 
 
 async def end_open_transactions(source: Side, target: Side, pair: Pair, point: CopyPosition) -> Verdict:

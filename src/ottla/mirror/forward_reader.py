@@ -5,13 +5,13 @@ from collections.abc import AsyncIterator
 
 from ottla.client.requests.results import or_raise
 from ottla.client.requests.single_fetch import aborted_of, records_of
+from ottla.common.records.batch import RecordBatch, split_batches
+from ottla.common.records.control import ControlType, marker_of
+from ottla.common.records.reading import NO_LIMIT, Aborted
+from ottla.common.records.record import Record
 from ottla.errors import CorruptMessage, OffsetOutOfRange
 from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition
-from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.control import ControlType, marker_of
-from ottla.records.reading import NO_LIMIT, Aborted
-from ottla.records.record import Record
 
 
 class ForwardReader:

@@ -9,6 +9,7 @@ from ottla.client.admin.groups import DEAD, SHARE, GroupListing
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import OffsetAndMetadata, commit_offsets, fetch_committed
 from ottla.client.requests.results import or_raise
+from ottla.common.inputs.wording import some
 from ottla.errors import (
     GroupAuthorizationFailed,
     GroupIdNotFound,
@@ -16,7 +17,6 @@ from ottla.errors import (
     UnknownMemberId,
     UnsupportedVersion,
 )
-from ottla.inputs.wording import some
 from ottla.mirror.model import GROUPS, Messages, Selection
 from ottla.mirror.queues import UNKNOWN, QueueCopier, describe_failure
 from ottla.mirror.side import NO_RETRIES, Side

@@ -8,9 +8,9 @@ from itertools import batched
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
-from ottla.config.log_config import LogConfig
-from ottla.config.replication import OFFSETS_FACTOR, replication_problems
-from ottla.config.values import INT64_MAX
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.replication import OFFSETS_FACTOR, replication_problems
+from ottla.common.config.values import INT64_MAX
 from ottla.errors import KafkaError, OffsetOutOfRange
 from ottla.mirror.creation import create_mirror
 from ottla.mirror.model import wall_ms

@@ -13,6 +13,7 @@ from itertools import batched
 from typing import Final
 
 from ottla.client.requests.results import or_raise
+from ottla.common.records.batch import RecordBatch
 from ottla.errors import CorruptMessage, KafkaError
 from ottla.mirror.forward_reader import ForwardReader, is_abort
 from ottla.mirror.model import Selection
@@ -20,7 +21,6 @@ from ottla.mirror.resume import Pair, pairs_of
 from ottla.mirror.side import Side
 from ottla.mirror.survey import Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
-from ottla.records.batch import RecordBatch
 
 PARTITIONS_AT_ONCE: Final = 8
 """Each holds a response of both clusters in memory."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
-from ottla.config import erasure_mark
+from ottla.common.config import erasure_mark
 
 GROUPS: Final = "groups"
 ACLS: Final = "acls"

@@ -4,9 +4,9 @@ from contextlib import suppress
 from itertools import batched
 from typing import NamedTuple
 
-from ottla.config.replication import SHARE_STATE_FACTOR
+from ottla.common.config.replication import SHARE_STATE_FACTOR
+from ottla.common.inputs.wording import some
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
-from ottla.inputs.wording import some
 from ottla.mirror.access import PERMISSIONS, read_acls, read_quotas
 from ottla.mirror.comparison import UP_TO_DATE, compare
 from ottla.mirror.groups import HIDDEN_GROUPS, is_share_group

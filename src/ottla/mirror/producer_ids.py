@@ -7,7 +7,7 @@ as duplicates, and its markers would decide the source's transactions.
 from itertools import batched
 
 from ottla.client.requests.results import all_or_raise
-from ottla.inputs.wording import some
+from ottla.common.inputs.wording import some
 from ottla.mirror.model import Messages, MirrorError
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.survey import read_mirrors

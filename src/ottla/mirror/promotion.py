@@ -59,9 +59,10 @@ from itertools import batched
 from typing import Final, NamedTuple
 
 from ottla.client.requests.results import all_or_raise
-from ottla.config.mirror_mark import COPYING, PROMOTING, MirrorMark
+from ottla.common.config.mirror_mark import COPYING, PROMOTING, MirrorMark
+from ottla.common.inputs.wording import some
+from ottla.common.protocol.mirror import MirrorPartitionState
 from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
-from ottla.inputs.wording import some
 from ottla.mirror.access import AccessCopier
 from ottla.mirror.comparison import MirrorComparison, compare, compare_promoting, describe
 from ottla.mirror.groups import GroupCopier
@@ -73,7 +74,6 @@ from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.status import PartitionStatus, read_status, selected_mirrors, source_ends
 from ottla.mirror.survey import Mirror, Survey, take_survey, value_of
 from ottla.model import LATEST_TIMESTAMP, SCHEMAS_TOPIC, IsolationLevel, TopicId, TopicPartition
-from ottla.protocol.mirror import MirrorPartitionState
 
 QUIET_SECONDS: Final = 2.0
 """How long the source must receive no record."""

@@ -14,6 +14,10 @@ from ottla.client.errors import raise_error
 from ottla.client.network.connection import Connection
 from ottla.client.requests.fetch_session import FetchPosition, FetchSessionHandler
 from ottla.client.requests.single_fetch import Fetched, records_of, send_fetch
+from ottla.common.protocol.messages.fetch import PartitionData
+from ottla.common.protocol.mirror import CopiedPartition
+from ottla.common.records.batch import split_batches
+from ottla.common.records.span import measure_batches
 from ottla.errors import (
     CorruptMessage,
     FetchSessionIdNotFound,
@@ -29,10 +33,6 @@ from ottla.mirror.model import wall_ms
 from ottla.mirror.resume import DIVERGED, CopyPosition, Pair, Stop, missed_deletions, old_format
 from ottla.mirror.side import Copy, NoRecords, Side
 from ottla.model import FIRST_RESERVED_PRODUCER_ID, NO_OFFSET, TopicPartition
-from ottla.protocol.messages.fetch import PartitionData
-from ottla.protocol.mirror import CopiedPartition
-from ottla.records.batch import split_batches
-from ottla.records.span import measure_batches
 
 PARTITION_BYTES: Final = 4 * 1024 * 1024
 MAX_WAIT_MS: Final = 250

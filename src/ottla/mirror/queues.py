@@ -11,8 +11,9 @@ from typing import Final
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.requests.results import or_raise
-from ottla.config.replication import SHARE_STATE_FACTOR
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.replication import SHARE_STATE_FACTOR
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.inputs.wording import some
 from ottla.errors import (
     GroupAuthorizationFailed,
     GroupIdNotFound,
@@ -23,7 +24,6 @@ from ottla.errors import (
     TopicAuthorizationFailed,
     UnsupportedVersion,
 )
-from ottla.inputs.wording import some
 from ottla.mirror.hazards import refused_groups
 from ottla.mirror.model import Messages
 from ottla.mirror.side import Side

@@ -9,16 +9,16 @@ from itertools import batched
 from typing import Final, NamedTuple
 
 from ottla.client.requests.results import or_raise
-from ottla.config.mirror_mark import PROMOTING
+from ottla.common.config.mirror_mark import PROMOTING
+from ottla.common.protocol.mirror import FILLER_OFFSETS, MirrorPartitionState
+from ottla.common.records.batch import CURRENT_MAGIC, MAGIC_AT, RecordBatch
+from ottla.common.records.span import measure_batches
 from ottla.errors import KafkaError, OffsetNotAvailable
 from ottla.mirror.forward_reader import is_abort
 from ottla.mirror.model import wall_ms
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.mirror.survey import COPY_AGAIN, Mirror, Original, Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_LEADER_EPOCH, TopicId, TopicPartition
-from ottla.protocol.mirror import FILLER_OFFSETS, MirrorPartitionState
-from ottla.records.batch import CURRENT_MAGIC, MAGIC_AT, RecordBatch
-from ottla.records.span import measure_batches
 
 PARTITIONS_PER_CHECK: Final = 64
 """Bounds the batches that are in memory at once."""

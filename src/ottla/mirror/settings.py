@@ -6,10 +6,10 @@ from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.topic_settings import required_in
-from ottla.config import erasure_mark
-from ottla.config.topic_settings import EAGER_COMPACTION, KAFKA_TOPIC_SETTINGS, MIRROR, REQUIRED_GROUPS
+from ottla.common.config import erasure_mark
+from ottla.common.config.topic_settings import EAGER_COMPACTION, KAFKA_TOPIC_SETTINGS, MIRROR, REQUIRED_GROUPS
+from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError
-from ottla.inputs.wording import some
 from ottla.mirror.model import Messages
 from ottla.mirror.side import TOPICS_PER_REQUEST, Side
 

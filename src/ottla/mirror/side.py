@@ -19,13 +19,16 @@ from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.list_offsets import list_offsets
 from ottla.client.requests.results import or_raise
 from ottla.client.requests.single_fetch import records_of, send_fetch, without_session
-from ottla.errors import KafkaError, RequestTimedOut, UnsupportedVersion, error_for_code
-from ottla.model import IsolationLevel, TopicId, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-from ottla.protocol.messages.fetch import PartitionData
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from ottla.protocol.mirror import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from ottla.common.protocol.messages.fetch import PartitionData
+from ottla.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
+from ottla.common.protocol.mirror import (
     PRODUCE_VERSION,
     ChangedTopic,
     CopiedPartition,
@@ -35,8 +38,10 @@ from ottla.protocol.mirror import (
     as_tags,
     from_payload,
 )
-from ottla.protocol.mirror_tag import find_payload
-from ottla.records.batch import next_batch_size
+from ottla.common.protocol.mirror_tag import find_payload
+from ottla.common.records.batch import next_batch_size
+from ottla.errors import KafkaError, RequestTimedOut, UnsupportedVersion, error_for_code
+from ottla.model import IsolationLevel, TopicId, TopicPartition
 
 NO_RETRIES: Final = 0.0
 """A deadline that has passed, so that one unavailable partition delays no other."""

@@ -7,9 +7,9 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from ottla.config.mirror_mark import COPYING, PROMOTING
+from ottla.common.config.mirror_mark import COPYING, PROMOTING
+from ottla.common.inputs.wording import some
 from ottla.errors import GroupAuthorizationFailed, KafkaError
-from ottla.inputs.wording import some
 from ottla.mirror.access import AccessCopier
 from ottla.mirror.comparison import RETRY_SECONDS, MirrorComparison, compare
 from ottla.mirror.groups import GroupCopier

@@ -6,15 +6,15 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.configs import ConfigEntry
 from ottla.client.network.metadata import TopicInfo
-from ottla.config.mirror_mark import COPYING, MirrorMark
-from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT, MIRROR
-from ottla.config.values import INT64_MAX, ConfigError
+from ottla.common.config.mirror_mark import COPYING, MirrorMark
+from ottla.common.config.topic_settings import FORMAT, JAFKA_FORMAT, MIRROR
+from ottla.common.config.values import INT64_MAX, ConfigError
+from ottla.common.inputs.wording import some
+from ottla.common.protocol.mirror import ChangedTopic
 from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
-from ottla.inputs.wording import some
 from ottla.mirror.model import MirrorError, Selection, SourceUnreachable
 from ottla.mirror.side import Side
 from ottla.model import TopicId, TopicPartition, format_uuid
-from ottla.protocol.mirror import ChangedTopic
 
 COPY_AGAIN: Final = (
     "it may be the only copy of some records, so save those before you delete it on the target to copy the topic again"

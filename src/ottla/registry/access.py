@@ -12,10 +12,10 @@ from typing import Final
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.network.cluster import Cluster
-from ottla.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla.errors import SaslAuthenticationFailed, UnsupportedSaslMechanism, UnsupportedVersion
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla.registry import names
 from ottla.registry.errors import ApiError, Code
 from ottla.registry.storage.topic import TOPIC

@@ -7,15 +7,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from ottla.common.schemas.compatibility import check
+from ottla.common.schemas.model import InvalidSchema, ParsedSchema, Source
+from ottla.common.schemas.parsing import parse
 from ottla.registry.errors import ApiError, Code
 from ottla.registry.model import Json, Version
 from ottla.registry.policies import POLICY, level_of
 from ottla.registry.sources import source_of
 from ottla.registry.storage.state import State
-from ottla.schemas.compatibility import check
-from ottla.schemas.model import InvalidSchema, ParsedSchema, Source
-from ottla.schemas.parsing import parse
-lazy from ottla.schemas.protobuf.schema import ProtobufSchema
+lazy from ottla.common.schemas.protobuf.schema import ProtobufSchema
 
 THREADS: Final = 8
 

@@ -16,7 +16,8 @@ from starlette.types import Receive, Scope, Send
 
 from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.network.connection_settings import ConnectionSettings
-from ottla.clock import Clock, SystemClock
+from ottla.common.clock import Clock, SystemClock
+from ottla.common.schemas.model import InvalidSchema
 from ottla.errors import KafkaError
 from ottla.registry.access import Logins
 from ottla.registry.analysis import Analyst
@@ -26,7 +27,6 @@ from ottla.registry.api.views import TextResponse
 from ottla.registry.errors import ApiError, Code
 from ottla.registry.storage.store import RegistryStore
 from ottla.registry.storage.topic import TOPIC, SchemasTopic
-from ottla.schemas.model import InvalidSchema
 from ottla.web.hosts import HostRules
 from ottla.web.http_server import serve_http
 from ottla.web.logins import LoginListener

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
+from ottla.common.schemas.model import Reference, SchemaType
 from ottla.registry import names
-from ottla.schemas.model import Reference, SchemaType
 
 MAX_NUMBER: Final = 2**31 - 1
 """The highest id and version, which clients hold in 32 bits."""

@@ -2,13 +2,13 @@
 
 from typing import Final
 
+from ottla.common.schemas.compatibility import Level
 from ottla.registry import names
 from ottla.registry.errors import ApiError, Code, SubjectNotFound
 from ottla.registry.model import Json, Mode
 from ottla.registry.storage import records
 from ottla.registry.storage.state import State
 from ottla.registry.storage.store import Decision
-from ottla.schemas.compatibility import Level
 
 LEVEL: Final = "compatibilityLevel"
 POLICY: Final = "compatibilityPolicy"

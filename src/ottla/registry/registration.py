@@ -14,6 +14,9 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
+from ottla.common.schemas.limits import MAX_SCHEMA_BYTES
+from ottla.common.schemas.model import InvalidSchema, ParsedSchema, SchemaType
+from ottla.common.schemas.wire import guid_of
 from ottla.registry import metadata, names
 from ottla.registry.analysis import Analyst
 from ottla.registry.errors import ApiError, Code
@@ -24,9 +27,6 @@ from ottla.registry.sources import Sources, pin_references
 from ottla.registry.storage import records
 from ottla.registry.storage.state import State
 from ottla.registry.storage.store import Decision, RegistryStore
-from ottla.schemas.limits import MAX_SCHEMA_BYTES
-from ottla.schemas.model import InvalidSchema, ParsedSchema, SchemaType
-from ottla.schemas.wire import guid_of
 
 MAX_REPRINTED: Final = 100
 """How many of a subject's latest versions are recognised in a spelling other than the stored one."""

@@ -3,11 +3,11 @@
 from dataclasses import replace
 from typing import Final
 
+from ottla.common.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
+from ottla.common.schemas.model import InvalidSchema, Reference, SchemaType, Source
 from ottla.registry import names
 from ottla.registry.model import Content, Version
 from ottla.registry.storage.state import State
-from ottla.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
-from ottla.schemas.model import InvalidSchema, Reference, SchemaType, Source
 
 LATEST: Final = -1
 

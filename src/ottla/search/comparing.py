@@ -6,7 +6,7 @@ from decimal import Decimal
 from typing import Final
 from unicodedata import normalize
 
-from ottla.inputs.times import as_instant
+from ottla.common.inputs.times import as_instant
 from ottla.search.errors import SearchError, Unexaminable
 from ottla.search.fields import QUOTED, FieldPath, Fields, spelled, unquote
 from ottla.search.matching import TextFilter

@@ -8,7 +8,7 @@ from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, Final
 
-from ottla.schemas.json_text import Number, compact, load_value
+from ottla.common.schemas.json_text import Number, compact, load_value
 from ottla.search.errors import TOO_DEEP, Unexaminable
 from ottla.search.parts import check_values
 

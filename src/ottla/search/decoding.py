@@ -12,15 +12,15 @@ from typing import Any, Final
 from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.decoder import Decoded, RecordDecoder, Undecoded, json_text, named_schema
 from ottla.client.registry.errors import RegistryError
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
+from ottla.common.protocol.internal.framing import RawCoordinatorRecord, decode_versioned
+from ottla.common.protocol.internal.group_records import GroupMetadataValue
+from ottla.common.protocol.internal.readable import COORDINATOR_TOPICS, CoordinatorDecoder, to_plain, type_name
+from ottla.common.protocol.primitives import DecodeError
+from ottla.common.protocol.schema import Message
+from ottla.common.records.record import Headers, Record
+from ottla.common.schemas.model import InvalidValue
 from ottla.errors import UnsupportedVersion
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
-from ottla.protocol.internal.framing import RawCoordinatorRecord, decode_versioned
-from ottla.protocol.internal.group_records import GroupMetadataValue
-from ottla.protocol.internal.readable import COORDINATOR_TOPICS, CoordinatorDecoder, to_plain, type_name
-from ottla.protocol.primitives import DecodeError
-from ottla.protocol.schema import Message
-from ottla.records.record import Headers, Record
-from ottla.schemas.model import InvalidValue
 from ottla.search.connect_types import readable_payload
 from ottla.search.errors import Unexaminable
 from ottla.search.parts import ENVELOPE, INTERNAL, MESSAGE_PACK, Part, schema_format

@@ -16,12 +16,12 @@ from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.positions import describe_open_transaction
 from ottla.client.requests.results import all_or_raise
 from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
+from ottla.common.protocol.messages.fetch import PartitionData
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.reading import Aborted, Batches, ReadProblem, RecordReader, split_readable
+from ottla.common.records.record import Record
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, RequestTimedOut, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
-from ottla.protocol.messages.fetch import PartitionData
-from ottla.records.batch import RecordBatch
-from ottla.records.reading import Aborted, Batches, ReadProblem, RecordReader, split_readable
-from ottla.records.record import Record
 
 PARTITION_BYTES: Final = 256 * 1024
 RESPONSE_BYTES: Final = 4 * 1024 * 1024

@@ -10,7 +10,7 @@ from decimal import Decimal, InvalidOperation
 from functools import cached_property
 from typing import Any, Final
 
-from ottla.records.record import Headers
+from ottla.common.records.record import Headers
 from ottla.search.decoding import may_name_schema
 from ottla.search.errors import TOO_DEEP, SearchError, Unexaminable
 from ottla.search.parts import ENVELOPE, MAX_PARSED_VALUES, Part, as_integer, as_text, check_values

@@ -7,10 +7,10 @@ from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.network.metadata import TopicInfo
+from ottla.common.records.hashing import partition_for_key
+from ottla.common.records.record import Record
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.hashing import partition_for_key
-from ottla.records.record import Record
 from ottla.search.decoding import MAX_DECODED_BYTES, may_name_schema
 from ottla.search.fetching import RESPONSE_BYTES, RecordRun, log_ranges, read_ranges
 

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.health.waits import AwaitedWork
 from ottla.engine import Offload
 from ottla.errors import KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
-from ottla.health.waits import AwaitedWork
 from ottla.storage.disk_reserve import VolumeSpace
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_names import log_directory_of

@@ -35,10 +35,10 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, NamedTuple
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.health.health import ProblemKind, problem_of_topic
 from ottla.engine import UNLIMITED_BYTES
 from ottla.errors import KafkaStorageError, OutOfSpace
-from ottla.health.health import ProblemKind, problem_of_topic
 from ottla.model import TopicPartition
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog

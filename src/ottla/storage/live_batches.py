@@ -10,8 +10,7 @@ from typing import Final, final
 from librt.strings import read_i16_be, read_i32_be, read_i64_be
 from mypy_extensions import i64
 
-from ottla.errors import KafkaError
-from ottla.records.batch import (
+from ottla.common.records.batch import (
     ATTRIBUTES_AT,
     BATCH_LENGTH_AT,
     CODEC_BITS,
@@ -26,9 +25,10 @@ from ottla.records.batch import (
     TRANSACTIONAL_BIT,
     RecordBatch,
 )
-from ottla.records.control import ControlType, control_key
-from ottla.records.crc32c import crc32c
-from ottla.records.varint import VarintError, read_varint, read_varlong
+from ottla.common.records.control import ControlType, control_key
+from ottla.common.records.crc32c import crc32c
+from ottla.common.records.varint import VarintError, read_varint, read_varlong
+from ottla.errors import KafkaError
 
 _COMMIT_KEY: Final = control_key(ControlType.COMMIT)
 _ABORT_KEY: Final = control_key(ControlType.ABORT)

@@ -11,10 +11,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.errors import KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import (
     METADATA_PARTITION,
     METADATA_TOPIC_ID,

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.errors import KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.file import read_unapplied_ends

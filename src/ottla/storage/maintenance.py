@@ -20,12 +20,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import SINGLE_CAP, CapSettings
-from ottla.config.values import INT64_MAX
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.size_cap import SINGLE_CAP, CapSettings
+from ottla.common.config.values import INT64_MAX
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.formats import LogFormats

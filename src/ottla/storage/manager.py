@@ -11,9 +11,15 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ottla.clock import Clock, Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.clock import Clock, Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.health.health import Health, Problem, ProblemKind
+from ottla.common.health.retries import Retries
+from ottla.common.health.waits import AwaitedWork
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.common.records.validation import ValidatedBatch
+from ottla.common.system.pauses import Pause
 from ottla.engine import (
     AbortedTransaction,
     EpochEndOffset,
@@ -30,9 +36,6 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
-from ottla.health.health import Health, Problem, ProblemKind
-from ottla.health.retries import Retries
-from ottla.health.waits import AwaitedWork
 from ottla.model import (
     NO_LEADER_EPOCH,
     NO_OFFSET,
@@ -43,8 +46,6 @@ from ottla.model import (
     TopicPartition,
     TxnMarker,
 )
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.records.validation import ValidatedBatch
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.directory_admin import DirectoryAdmin
 from ottla.storage.disk_reserve import DiskReserve
@@ -81,7 +82,6 @@ from ottla.storage.partitions.location import Creation, Ownership, Removal, coll
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.shutdown import prepare_close, shut_down
-from ottla.system.pauses import Pause
 
 if TYPE_CHECKING:
     from ottla.storage.cleanup.size_cap import CapUsage

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Final
 
-from ottla.clock import Clock, Timer, Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Clock, Timer, Timers
+from ottla.common.config.broker_config import BrokerConfig
 
 MIN_INTERVAL_MS: Final = 10
 """The minimum interval of any task."""

@@ -10,11 +10,11 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from ottla.clock import Timer, Timers
+from ottla.common.clock import Timer, Timers
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.records.batch import ATTRIBUTES_AT
 from ottla.errors import KafkaError
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
-from ottla.records.batch import ATTRIBUTES_AT
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.file_names import LOG_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem

@@ -8,7 +8,12 @@ missing. `__cluster_metadata` has its own store in `kraft`.
 from collections.abc import Generator, Iterator, Sequence
 from typing import Final, Protocol
 
-from ottla.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.records.batch import BATCH_LENGTH_AT, LOG_OVERHEAD_BYTES, RecordBatch
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
+from ottla.common.records.control import ControlType, marker_of
+from ottla.common.records.legacy import LegacyBatch, split_any
 from ottla.engine import Offload, RecordLog, SegmentReplaced, Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
 from ottla.model import (
@@ -22,11 +27,6 @@ from ottla.model import (
     TopicPartition,
     TxnMarker,
 )
-from ottla.records.batch import BATCH_LENGTH_AT, LOG_OVERHEAD_BYTES, RecordBatch
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
-from ottla.records.control import ControlType, marker_of
-from ottla.records.legacy import LegacyBatch, split_any
 from ottla.storage.live_batches import LiveBatches
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment

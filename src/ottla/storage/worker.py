@@ -18,9 +18,9 @@ from threading import Lock
 from typing import Any, BinaryIO, Final, Protocol, cast
 
 from ottla import launcher
+from ottla.common.system import child_watchdog
+from ottla.common.system.system import enlarge_pipe
 from ottla.storage.fs.files import File, FileSystem, LocalFileSystem
-from ottla.system import child_watchdog
-from ottla.system.system import enlarge_pipe
 
 _log = logging.getLogger(__name__)
 

@@ -1,6 +1,6 @@
 """Why a topic cannot be read as a table."""
 
-from ottla.schemas.paths import path_of
+from ottla.common.schemas.paths import path_of
 
 type Path = tuple[str, ...]
 """The names that lead to a nested field."""

@@ -2,8 +2,8 @@
 
 from importlib.util import find_spec
 
-from ottla.schemas.extra import MissingExtra
-lazy from ottla.system.extras import install_advice
+from ottla.common.schemas.extra import MissingExtra
+lazy from ottla.common.system.extras import install_advice
 
 
 def require_extra(module: str = "pyarrow") -> None:

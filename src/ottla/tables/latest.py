@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Final
 
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 from ottla.tables.errors import TableError
 from ottla.tables.ranges import RecordChunk
 

@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-from ottla.schemas.numerals import plain_numeral
+from ottla.common.schemas.numerals import plain_numeral
 
 _DIRECTIVE: Final = re.compile(r"%(.)")
 _YEAR: Final = frozenset("YyGcx")

@@ -7,7 +7,7 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ottla.schemas.numerals import DECIMAL_MARKS
+from ottla.common.schemas.numerals import DECIMAL_MARKS
 from ottla.tables.notation import Notation, iso_time
 from ottla.tables.string_types import ISO_TIMES, are_numbers, fitting
 

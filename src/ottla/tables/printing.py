@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-from ottla.schemas.floats import json_float
+from ottla.common.schemas.floats import json_float
 from ottla.tables.errors import Unfit
 
 UNITS: Final = ("s", "ms", "us", "ns")

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from ottla.records.record import Headers, Record
+from ottla.common.records.record import Headers, Record
 from ottla.search.decoding import may_name_schema
 from ottla.tables.columns import ReadAs, converted, leaves_of, replaced
 from ottla.tables.errors import TableError, Unfit

@@ -11,7 +11,7 @@ from typing import Final, Literal
 import pyarrow as pa
 
 from ottla.client.registry.client import RegistryClient
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 from ottla.search.decoding import may_name_schema
 from ottla.search.errors import Unexaminable
 from ottla.search.fetching import Ranges, count

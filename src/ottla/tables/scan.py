@@ -17,8 +17,8 @@ from typing import Any, Final, Self
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ottla.common.records.record import Record
 from ottla.model import NO_TIMESTAMP_MS
-from ottla.records.record import Record
 from ottla.search.fetching import Ranges, count
 from ottla.tables.choosing import path_to, with_field, with_type
 from ottla.tables.columns import MAP, ReadAs, converted, is_open, leaves_of, mapped, objects_in, replaced, values_at

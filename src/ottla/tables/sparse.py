@@ -22,7 +22,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 from ottla.tables.choosing import type_option
 from ottla.tables.errors import Path
 from ottla.tables.printing import Spelling, list_items

@@ -7,12 +7,12 @@ from typing import Any
 import pyarrow as pa
 from pyarrow import types
 
-from ottla.schemas.avro.encoder import AvroEncoder
-from ottla.schemas.avro.logical import logical_type
-from ottla.schemas.avro.scalars import Output, ValueForm, label
-from ottla.schemas.json_text import compact, load_value
-from ottla.schemas.model import SchemaType
-from ottla.schemas.shapes import Kind, json_kinds, json_parts
+from ottla.common.schemas.avro.encoder import AvroEncoder
+from ottla.common.schemas.avro.logical import logical_type
+from ottla.common.schemas.avro.scalars import Output, ValueForm, label
+from ottla.common.schemas.json_text import compact, load_value
+from ottla.common.schemas.model import SchemaType
+from ottla.common.schemas.shapes import Kind, json_kinds, json_parts
 from ottla.tables.columns import JSON
 from ottla.tables.errors import Unfit
 from ottla.tables.formats.avro_types import decimal_scale, is_variable_decimal, time_type

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ottla.schemas.json_text import Number
+from ottla.common.schemas.json_text import Number
 from ottla.tables.columns import DECIMAL_DIGITS, JSON, with_room
 from ottla.tables.formats.json_types import Inference
 from ottla.tables.notation import Notation

@@ -20,8 +20,8 @@ lazy from pyarrow import parquet
 from ottla.client.arguments.validation import conform, wrong_type
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.registry.client import RegistryClient
-from ottla.schemas.numerals import DECIMAL_MARKS
-from ottla.system.whole_files import replacing
+from ottla.common.schemas.numerals import DECIMAL_MARKS
+from ottla.common.system.whole_files import replacing
 from ottla.tables.choosing import parse_type
 from ottla.tables.columns import JSON, NO_FIELDS, mapped, mixed_in
 from ottla.tables.formats.decoding import Format

@@ -13,7 +13,7 @@ from typing import Any
 import pyarrow as pa
 from pyarrow import types
 
-from ottla.schemas.json_text import compact, load_value
+from ottla.common.schemas.json_text import compact, load_value
 from ottla.tables.columns import NO_COLUMN, ReadAs, converted
 from ottla.tables.errors import Path, TableError, Unfit
 from ottla.tables.formats.json_values import JsonReader

@@ -3,9 +3,9 @@
 import socket
 from collections.abc import Collection
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.listeners import ANY_ADDRESS, Listener
-from ottla.system.addresses import IPV4_LOOPBACK, IPV6_LOOPBACK, LOCAL_HOSTS, format_address
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.listeners import ANY_ADDRESS, Listener
+from ottla.common.system.addresses import IPV4_LOOPBACK, IPV6_LOOPBACK, LOCAL_HOSTS, format_address
 
 
 def client_listener(config: BrokerConfig, *, has_fixed_port: bool = False) -> Listener:

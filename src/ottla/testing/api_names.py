@@ -3,9 +3,9 @@
 from typing import Final
 
 from ottla.client.arguments.validation import unknown
+from ottla.common.protocol.apis import API, ApiKey
 from ottla.dialects.kafka.entries import PARTITION_ARRAYS, TOPIC_ARRAYS
 from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.protocol.apis import API, ApiKey
 from ottla.testing.faults.groups import can_name_group
 from ottla.testing.faults.targets import Selector, has_array
 

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 
 from ottla.client.arguments.forms import HeadersLike, as_headers
 from ottla.client.arguments.validation import conform, unknown
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 from ottla.errors import ERRORS, KafkaError
 
 MAX_SECONDS: Final = 100 * 365 * 86_400

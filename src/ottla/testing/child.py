@@ -18,7 +18,7 @@ from ottla.testing.process.parent_clock import ParentClock
 from ottla.testing.service import BrokerService
 
 if sys.platform == "win32":
-    from ottla.system.win32 import receive_sockets
+    from ottla.common.system.win32 import receive_sockets
 else:
     from ottla.testing.process.posix import receive_sockets
 

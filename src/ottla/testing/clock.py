@@ -4,7 +4,7 @@ import math
 from typing import Final
 
 from ottla.client.arguments.validation import conform
-from ottla.clock import SystemClock
+from ottla.common.clock import SystemClock
 
 __all__ = ["START_WALL_MS", "ManualClock"]
 

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmana
 
 from ottla.broker.broker import Broker
 from ottla.client.arguments.validation import conform
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.server import Server
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.addresses import client_address, client_listener

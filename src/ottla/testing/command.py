@@ -12,17 +12,17 @@ import click
 from ottla.cli.common.log_format import LogLines
 from ottla.cli.common.options import examples
 from ottla.cli.common.output import say, say_error, warn
-from ottla.config.declared_topics import with_declared_topics
-from ottla.config.listeners import MAX_PORT
-from ottla.config.properties import format_properties
+from ottla.common.config.declared_topics import with_declared_topics
+from ottla.common.config.listeners import MAX_PORT
+from ottla.common.config.properties import format_properties
+from ottla.common.schemas.extra import MissingExtra
 from ottla.errors import KafkaError
-from ottla.schemas.extra import MissingExtra
 from ottla.testing.client_config import client_config, registry_config
 from ottla.testing.disturbance_names import NONE_HAPPENED, parse_disturbances
 from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.sweeper import swept_directory
 from ottla.testing.wrapped_command import WrappedCommand
-lazy from ottla.config.broker_config import parse_overrides
+lazy from ottla.common.config.broker_config import parse_overrides
 lazy from ottla.server import StartError
 lazy from ottla.testing.service import BrokerService
 

@@ -4,14 +4,14 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from ottla.client.arguments.validation import nearest, unknown
-from ottla.config.broker_config import BrokerConfig, is_known_setting
-from ottla.config.broker_settings import BROKER_SETTINGS
-from ottla.config.effects import ignored_settings
-from ottla.config.listeners import MAX_PORT
-from ottla.config.values import ConfigError
+from ottla.common.config.broker_config import BrokerConfig, is_known_setting
+from ottla.common.config.broker_settings import BROKER_SETTINGS
+from ottla.common.config.effects import ignored_settings
+from ottla.common.config.listeners import MAX_PORT
+from ottla.common.config.values import ConfigError
 from ottla.testing.addresses import client_listener
 from ottla.testing.options import Login
-lazy from ottla.security.sasl.jaas import format_jaas_config
+lazy from ottla.common.security.sasl.jaas import format_jaas_config
 
 TYPO_SIMILARITY: Final = 0.8
 REGISTRY_HOSTS: Final = "ottla.registry.allow.hosts"

@@ -10,8 +10,8 @@ from typing import Annotated, Any, Final, Self, cast
 from ottla.client.arguments.forms import HeadersLike
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.clock import real_monotonic
-from ottla.config.values import ConfigError
+from ottla.common.clock import real_monotonic
+from ottla.common.config.values import ConfigError
 from ottla.model import TopicPartition
 from ottla.testing.arguments import (
     NonNegativeInt,

@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.loop import run_steps
 from ottla.broker.runtime.time_slices import Steps
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.listeners import Listener
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.listeners import Listener
+from ottla.common.system.addresses import IPV4_LOOPBACK
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.model import TopicPartition
-from ottla.system.addresses import IPV4_LOOPBACK
 from ottla.testing.addresses import client_address, client_listener
 from ottla.testing.clock_skew import ClockSkew, ReadTime
 from ottla.testing.config import check_secure, parse_config, with_fixed_ports

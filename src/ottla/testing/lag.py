@@ -5,8 +5,8 @@ from collections.abc import Iterator, Mapping
 
 from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
+from ottla.common.records.control import ControlType, marker_of
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.control import ControlType, marker_of
 from ottla.testing.coordinators import get_group, members_of, share_state
 from ottla.testing.last_subscriptions import LastSubscriptions
 from ottla.testing.topics import get_partitions, read_batches, read_partition, user_topics

@@ -7,8 +7,8 @@ then no longer count towards the group's lag.
 from collections.abc import Collection
 from typing import Any, Final, NamedTuple
 
+from ottla.common.protocol.apis import ApiKey
 from ottla.dialects.kafka.admission import Exchange, Interceptor
-from ottla.protocol.apis import ApiKey
 from ottla.testing.coordinators import find_group
 lazy from ottla.broker.groups.classic.group import ClassicGroup
 lazy from ottla.broker.groups.consumer.group import ConsumerGroup

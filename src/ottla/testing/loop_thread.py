@@ -5,7 +5,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, Final
 
-from ottla.system.system import new_event_loop
+from ottla.common.system.system import new_event_loop
 
 THREAD_NAME: Final = "ottla-broker"
 

@@ -12,7 +12,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
 
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 
 __all__ = ["MemoryFile", "MemoryFileSystem", "MemoryLock"]
 

@@ -279,8 +279,8 @@ def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]
     settings: dict[str, object] = {}
     lines, topics = config.getini("ottla_settings"), config.getini("ottla_topics")
     if lines or topics:
-        from ottla.config.broker_config import parse_overrides
-        from ottla.config.declared_topics import with_declared_topics
+        from ottla.common.config.broker_config import parse_overrides
+        from ottla.common.config.declared_topics import with_declared_topics
 
         settings.update(with_declared_topics(parse_overrides(lines), topics))
     brokers = str(_ini_value(config, "ottla_brokers"))
@@ -296,7 +296,7 @@ def _check_marker(marker: pytest.Mark) -> None:
     expected = f'expected {_MARKER}, as in ottla({{"num.partitions": 3}})'
     for name in marker.kwargs:
         if name not in _OPTIONS:
-            from ottla.config.broker_settings import BROKER_SETTINGS
+            from ottla.common.config.broker_settings import BROKER_SETTINGS
 
             problem = unknown("option", name, [*_OPTIONS, *BROKER_SETTINGS])
             pytest.fail(f"invalid marker: {problem}\n{expected}", pytrace=False)

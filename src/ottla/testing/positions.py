@@ -14,16 +14,16 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from ottla.broker.broker import Broker
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.fetch import FetchRequest
+from ottla.common.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsResponse
+from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest
+from ottla.common.protocol.primitives import DecodeError
+from ottla.common.protocol.schema import Message
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.engine import LogOffsets
 from ottla.model import LATEST_TIMESTAMP, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.fetch import FetchRequest
-from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsResponse
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
-from ottla.protocol.primitives import DecodeError
-from ottla.protocol.schema import Message
 from ottla.testing.coordinators import share_state, unmatched_topics
 from ottla.testing.faults.groups import part_for_group, request_groups
 from ottla.testing.faults.targets import request_targets

@@ -5,14 +5,14 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.schema import Message, Struct
+from ottla.common.records.batch import ATTRIBUTES_AT, CURRENT_MAGIC, HEADER_BYTES, MAGIC_AT, RECORD_COUNT_AT
+from ottla.common.records.compression import Codec
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.response_errors import response_errors
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.model import TopicPartition
-from ottla.protocol.apis import API
-from ottla.protocol.schema import Message, Struct
-from ottla.records.batch import ATTRIBUTES_AT, CURRENT_MAGIC, HEADER_BYTES, MAGIC_AT, RECORD_COUNT_AT
-from ottla.records.compression import Codec
 from ottla.testing.faults.targets import Selector, request_targets
 from ottla.testing.options import REGISTRY_CLIENT_ID
 from ottla.testing.received import ReceivedRequest

@@ -7,7 +7,7 @@ the method, so schemas are fetched on the loop of the blocking clients.
 from typing import Any
 
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.records.record import Headers
+from ottla.common.records.record import Headers
 from ottla.testing.arguments import to_bytes
 lazy from ottla.client.consumer.decoding import deserialized_for_handler
 lazy from ottla.client.consumer.deserializing import Deserializers

@@ -7,13 +7,13 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.records.record import Record
+from ottla.common.schemas.extra import require_extra
+from ottla.common.system.system import IS_WINDOWS
 from ottla.model import TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.records.record import Record
-from ottla.schemas.extra import require_extra
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.system.system import IS_WINDOWS
 from ottla.testing import conditions, coordinators, topics
 from ottla.testing.addresses import certificate_aliases
 from ottla.testing.api_names import find_selectable_api
@@ -32,7 +32,7 @@ from ottla.testing.received import ReceivedRequest
 from ottla.testing.report import describe_clients, format_report
 from ottla.testing.settings import DEFAULT_SETTINGS
 from ottla.testing.snapshot import Files, read_files, replace_files
-lazy from ottla.security.development import create_setup
+lazy from ottla.common.security.development import create_setup
 lazy from ottla.testing.registry import RegistryHost
 
 _DIRECTORY_SETTINGS: Final = ("log.dirs", "log.dir", "metadata.log.dir")

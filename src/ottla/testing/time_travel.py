@@ -3,12 +3,12 @@
 import struct
 from typing import Final
 
-from ottla.clock import SystemClock
+from ottla.common.clock import SystemClock
+from ottla.common.protocol.messages.produce import ProduceRequest
+from ottla.common.records.batch import ATTRIBUTES_AT, BASE_TIMESTAMP_AT, CRC_AT, CURRENT_MAGIC, HEADER_BYTES, MAGIC_AT
+from ottla.common.records.crc32c import crc32c
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.protocol.messages.produce import ProduceRequest
-from ottla.records.batch import ATTRIBUTES_AT, BASE_TIMESTAMP_AT, CRC_AT, CURRENT_MAGIC, HEADER_BYTES, MAGIC_AT
-from ottla.records.crc32c import crc32c
 
 RECENT_MS: Final = 300_000
 """How long a client may hold a record before sending it: librdkafka's default delivery timeout."""

@@ -13,14 +13,14 @@ from ottla.broker.runtime.waiting import wait_for
 from ottla.broker.topics import Topic
 from ottla.client.arguments.validation import unknown
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.config.topic_settings import TOPIC_SETTINGS
+from ottla.common.config.topic_settings import TOPIC_SETTINGS
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.hashing import partition_for_key
+from ottla.common.records.reading import decode, split_readable
+from ottla.common.records.record import Record
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import NO_TIMESTAMP_MS, IsolationLevel
-from ottla.records.batch import RecordBatch
-from ottla.records.builder import BatchBuilder
-from ottla.records.hashing import partition_for_key
-from ottla.records.reading import decode, split_readable
-from ottla.records.record import Record
 from ottla.testing.clock_skew import ClockSkew
 from ottla.testing.config import unknown_settings
 

@@ -9,7 +9,7 @@ from importlib import import_module
 from typing import Final, Protocol
 lazy import asyncio
 
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
 lazy from ottla.testing.process.parent import ChildProcess
 
 POLL_SECONDS: Final = 0.005

@@ -12,7 +12,7 @@ from typing import Any, Final, Self
 from ottla.cli.common.output import say_error
 from ottla.cli.common.process import flush_streams
 from ottla.cli.common.signals import SIGNAL_EXIT_BASE
-from ottla.system.system import IS_WINDOWS
+from ottla.common.system.system import IS_WINDOWS
 
 FORWARDED_SIGNALS: Final = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGBREAK")
 NOT_EXECUTABLE: Final = 126
@@ -80,7 +80,7 @@ def _program(name: str) -> str:
 
 def _wait(process: subprocess.Popen[bytes]) -> int:
     if sys.platform == "win32":
-        from ottla.system.win32 import job
+        from ottla.common.system.win32 import job
 
         with ExitStack() as stack:
             with suppress(OSError):  # it has exited already

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
 
-from ottla.system.addresses import is_ip_address
+from ottla.common.system.addresses import is_ip_address
 
 _PROXY_HEADERS: Final = ("forwarded", "x-forwarded-for")
 

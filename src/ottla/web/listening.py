@@ -5,9 +5,9 @@ import logging
 import socket
 from ipaddress import ip_address
 
-from ottla.config.listeners import parse_listeners
-from ottla.config.values import ConfigError
-from ottla.system.addresses import IPV4_LOOPBACK, IPV6_LOOPBACK, describe_taken_twin, format_address
+from ottla.common.config.listeners import parse_listeners
+from ottla.common.config.values import ConfigError
+from ottla.common.system.addresses import IPV4_LOOPBACK, IPV6_LOOPBACK, describe_taken_twin, format_address
 
 _log = logging.getLogger("ottla")
 

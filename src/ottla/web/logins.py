@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
+from ottla.common.system.addresses import format_address
 from ottla.errors import KafkaError, SaslAuthenticationFailed
-from ottla.system.addresses import format_address
 
 MECHANISMS: Final = ("SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN", "OAUTHBEARER")
 

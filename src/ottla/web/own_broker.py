@@ -5,10 +5,10 @@ from dataclasses import replace
 from ssl import SSLContext
 
 from ottla.client.network.cluster_settings import ClusterSettings
-from ottla.system.addresses import format_address
+from ottla.common.system.addresses import format_address
 from ottla.web.link import ListenerTarget
 from ottla.web.logins import MECHANISMS, LoginListener
-lazy from ottla.security.tls.contexts import client_context
+lazy from ottla.common.security.tls.contexts import client_context
 
 
 def login_listener(

@@ -15,13 +15,13 @@ from functools import partial
 from typing import Final, NoReturn
 
 from ottla import launcher
-from ottla.health.health import Health, Problem, ProblemKind
-from ottla.system import child_watchdog
+from ottla.common.health.health import Health, Problem, ProblemKind
+from ottla.common.system import child_watchdog
 from ottla.web.link import Calls, send_greeting, serve_calls
 from ottla.web.listening import with_twin
 
 if sys.platform == "win32":
-    from ottla.system import win32
+    from ottla.common.system import win32
 
 RESTART_SECONDS: Final = 1.0
 MAX_BUSY_SECONDS: Final = 300.0

@@ -3,9 +3,9 @@
 import ssl
 from collections.abc import Mapping
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.values import ConfigError
-from ottla.security.tls.server import CLIENT_AUTH, ServerTls
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.values import ConfigError
+from ottla.common.security.tls.server import CLIENT_AUTH, ServerTls
 
 
 def tls_properties(properties: Mapping[str, str]) -> dict[str, str]:

@@ -10,8 +10,8 @@ from itertools import islice
 from ssl import SSLContext
 from typing import Any
 
-from ottla.system.child_watchdog import CHECK_SECONDS
-from ottla.system.system import new_selector
+from ottla.common.system.child_watchdog import CHECK_SECONDS
+from ottla.common.system.system import new_selector
 from ottla.web.link import BrokerLink
 from ottla.web.listening import TwinnedSocket
 lazy from ottla.web.tls import reloading_context, server_tls
@@ -22,7 +22,7 @@ type Serve = Callable[..., Coroutine[Any, Any, None]]
 def run_worker(serve: Serve, arguments: Sequence[str], socket_count: int = 1) -> None:
     """Call `serve` with the sockets that were passed to this process, followed by the link to its parent."""
     if sys.platform == "win32":
-        from ottla.system.win32 import receive_sockets
+        from ottla.common.system.win32 import receive_sockets
 
         count, pipe = arguments
         *sockets, to_parent = islice(receive_sockets(pipe), int(count))

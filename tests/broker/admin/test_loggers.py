@@ -8,7 +8,7 @@ import pytest
 
 from ottla.broker.admin.loggers import MODULES, alter_logger_resources, alter_loggers, describe_loggers
 from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.config.alter import ConfigOperation
+from ottla.common.config.alter import ConfigOperation
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError
 
 SET, DELETE, APPEND, SUBTRACT = ConfigOperation
@@ -48,7 +48,7 @@ def test_every_broker_module_with_a_logger_is_listed() -> None:
         if "getLogger(__name__)" in path.read_text(encoding="utf-8") and not of_others & set(path.parents)
     }
     names = [".".join(path.relative_to(SOURCE).with_suffix("").parts) for path in logging_files]
-    assert sorted([*names, "ottla.health"]) == list(MODULES)
+    assert sorted([*names, "ottla.common.health"]) == list(MODULES)
 
 
 def test_a_module_that_is_not_loaded_has_its_logger(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.loop import run_steps
 from ottla.broker.runtime.time_slices import SLICE_SECONDS
 from ottla.broker.runtime.waiting import wait_for
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.engine import Pending
 from ottla.model import IsolationLevel
 from ottla.server import Server

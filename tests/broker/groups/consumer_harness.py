@@ -19,10 +19,10 @@ from ottla.broker.metadata.records import (
     TopicRecord,
     encode_record,
 )
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.current_config import CurrentConfig
-from ottla.config.resource_type import ResourceType
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.config.resource_type import ResourceType
 from ottla.errors import KafkaError
 from ottla.testing.clock import ManualClock
 from tests.broker.groups.harness import GroupHarness, MemoryShards, load_shards, shard_services

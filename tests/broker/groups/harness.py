@@ -24,15 +24,15 @@ from ottla.broker.metadata.records import TopicRecord
 from ottla.broker.runtime.background import BackgroundWork
 from ottla.broker.runtime.shards import ShardServices
 from ottla.broker.runtime.time_slices import TimeSlices
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.current_config import CurrentConfig
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.health.health import Health
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
+from ottla.common.protocol.internal.framing import CoordinatorRecord, decode_group_record, encode_versioned
 from ottla.engine import Shard, StateBatch, StateRecord, StateStore, Ticket
 from ottla.errors import KafkaError
-from ottla.health.health import Health
 from ottla.model import TopicPartition
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
-from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record, encode_versioned
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import new_ticket, state_of
 from tests.support.turns import start

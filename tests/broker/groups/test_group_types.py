@@ -8,25 +8,15 @@ from ottla.broker.groups.consumer.requests import HeartbeatOutcome
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import CommittedOffset, offset_record
 from ottla.broker.groups.shard import encode_group_record, tombstone
-from ottla.engine import Shard, StateBatch, StateRecord
-from ottla.errors import (
-    GroupIdNotFound,
-    IllegalGeneration,
-    InconsistentGroupProtocol,
-    KafkaError,
-    NonEmptyGroup,
-    UnknownMemberId,
-)
-from ottla.model import OFFSETS_TOPIC, TopicPartition
-from ottla.protocol.internal.framing import CoordinatorRecord
-from ottla.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue
-from ottla.protocol.internal.share_group_records import (
+from ottla.common.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue
+from ottla.common.protocol.internal.share_group_records import (
     ShareGroupMemberMetadataKey,
     ShareGroupMemberMetadataValue,
     ShareGroupMetadataKey,
     ShareGroupMetadataValue,
 )
-from ottla.protocol.internal.streams_group_records import (
+from ottla.common.protocol.internal.streams_group_records import (
     StreamsGroupCurrentMemberAssignmentKey,
     StreamsGroupCurrentMemberAssignmentValue,
     StreamsGroupMemberMetadataKey,
@@ -38,7 +28,17 @@ from ottla.protocol.internal.streams_group_records import (
     StreamsGroupTopologyKey,
     StreamsGroupTopologyValue,
 )
-from ottla.protocol.schema import Message
+from ottla.common.protocol.schema import Message
+from ottla.engine import Shard, StateBatch, StateRecord
+from ottla.errors import (
+    GroupIdNotFound,
+    IllegalGeneration,
+    InconsistentGroupProtocol,
+    KafkaError,
+    NonEmptyGroup,
+    UnknownMemberId,
+)
+from ottla.model import OFFSETS_TOPIC, TopicPartition
 from tests.broker.groups.consumer_harness import ConsumerHarness, first_heartbeat
 from tests.broker.groups.harness import PARTITIONS, GroupHarness, MemoryShards
 from tests.support.turns import start

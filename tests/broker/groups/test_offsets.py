@@ -17,6 +17,7 @@ from ottla.broker.groups.offsets import (
     offset_tombstone,
 )
 from ottla.broker.runtime.background import BackgroundWork
+from ottla.common.system.pauses import Pause
 from ottla.errors import (
     GroupIdNotFound,
     GroupSubscribedToTopic,
@@ -33,7 +34,6 @@ from ottla.errors import (
     UnknownMemberId,
 )
 from ottla.model import TopicPartition
-from ottla.system.pauses import Pause
 from tests.broker.groups.harness import TOPIC_ID, GroupHarness, subscription
 from tests.support.turns import finish, start
 

@@ -8,18 +8,18 @@ from ottla.broker.groups.offsets import CommittedOffset, offset_record, offset_t
 from ottla.broker.groups.shard import GroupShard, encode_group_record, tombstone
 from ottla.broker.runtime.shards import ShardLog
 from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.clock import Timers
-from ottla.engine import Shard, StateBatch, StateRecord
-from ottla.errors import KafkaStorageError
-from ottla.model import TopicPartition
-from ottla.protocol.internal.framing import CoordinatorRecord
-from ottla.protocol.internal.group_records import (
+from ottla.common.clock import Timers
+from ottla.common.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal.group_records import (
     ConsumerGroupMetadataKey,
     ConsumerGroupMetadataValue,
     GroupMetadataKey,
     GroupMetadataValue,
 )
-from ottla.protocol.primitives import DecodeError
+from ottla.common.protocol.primitives import DecodeError
+from ottla.engine import Shard, StateBatch, StateRecord
+from ottla.errors import KafkaStorageError
+from ottla.model import TopicPartition
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.groups.harness import GroupHarness, MemoryShards, shard_services
 

@@ -13,7 +13,7 @@ from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntityData, encode_record
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
 from ottla.broker.metadata.state import MetadataState
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.engine import Shard, StateBatch, StateRecord, Ticket
 from ottla.model import TopicId
 from tests.storage.harness import ManualOffload

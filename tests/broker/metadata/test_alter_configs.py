@@ -1,4 +1,4 @@
-"""Altering settings, decided: what needs the metadata. Which values are allowed is `ottla.config.alter`'s test."""
+"""The checks of altered settings that need the metadata. The tests of `common/config/alter.py` cover the values."""
 
 import pytest
 

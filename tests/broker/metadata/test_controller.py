@@ -24,7 +24,7 @@ from ottla.broker.metadata.registration import format_records
 from ottla.broker.metadata.state import MetadataState
 from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from ottla.engine import Shard, StateRecord, Ticket
 from ottla.errors import InvalidTopicException, KafkaError, KafkaStorageError, PolicyViolation
 from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, TRANSACTION_TOPIC, TopicId

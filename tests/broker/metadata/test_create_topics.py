@@ -25,7 +25,7 @@ NEW_ID = topic_id(77)
 
 
 def accept(configs: Mapping[str, str]) -> None:
-    """Topic settings are validated in `config/`, and tested there."""
+    """Topic settings are validated in `common/config/`, and tested there."""
 
 
 def decide(

@@ -1,7 +1,7 @@
 """Snapshots by age."""
 
 from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.clock import Timers
+from ottla.common.clock import Timers
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import MemoryStore, start
 

@@ -30,9 +30,9 @@ from ottla.broker.metadata.records import (
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.scram_users import ScramMechanism
 from ottla.broker.metadata.state import MetadataState
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.records.batch import split_batches
 from ottla.model import format_uuid
-from ottla.records.batch import split_batches
 from ottla.storage.kraft.snapshots import parse_snapshot_name
 from tests.broker.metadata.harness import CASES, LEVEL, NODE_ID, expectation, quota, state_of, topic_id, unpack_metadata
 

@@ -4,7 +4,7 @@ import asyncio
 import time
 
 from ottla.broker.runtime.loop import LoopTimers
-from ottla.clock import SystemClock
+from ottla.common.clock import SystemClock
 
 
 def test_timer_callbacks_see_the_lag_of_the_loop() -> None:

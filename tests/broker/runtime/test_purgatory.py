@@ -1,7 +1,7 @@
 """A waiter leaves the purgatory exactly once: completed, expired or cancelled."""
 
 from ottla.broker.runtime.purgatory import Purgatory
-from ottla.clock import Timers
+from ottla.common.clock import Timers
 
 
 class CountingWaiter:

@@ -6,7 +6,7 @@ from ottla.broker.runtime.heap import PEAK_BYTES, QUIET_SECONDS, HeapTrimmer
 from ottla.broker.runtime.response_memory import FETCH_PATIENCE_SECONDS, PATIENCE_SECONDS, STEP_BYTES, ResponseMemory
 from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.broker.runtime.waiting import Promise
-from ottla.clock import Timers
+from ottla.common.clock import Timers
 from tests.support.turns import BusyClock
 
 LIMIT = 64 * STEP_BYTES

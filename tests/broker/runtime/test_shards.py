@@ -4,7 +4,7 @@ import pytest
 
 from ottla.broker.runtime.shards import RECORDS_PER_STEP, ShardSet
 from ottla.broker.runtime.waiting import Promise, wait_for
-from ottla.clock import Timers
+from ottla.common.clock import Timers
 from ottla.engine import SegmentReplaced, Shard, StateBatch, StateRecord
 from ottla.errors import CoordinatorLoadInProgress, KafkaStorageError, NotCoordinator, NotLeaderOrFollower
 from ottla.testing.clock import START_WALL_MS, ManualClock

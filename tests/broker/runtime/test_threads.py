@@ -8,7 +8,7 @@ import pytest
 
 from ottla.broker.runtime import threads
 from ottla.broker.runtime.loop import LoopOffload
-from ottla.health.waits import AWAITED_SECONDS, BACKGROUND_SECONDS, AwaitedWork
+from ottla.common.health.waits import AWAITED_SECONDS, BACKGROUND_SECONDS, AwaitedWork
 from tests.support.polling import until
 
 

@@ -9,7 +9,7 @@ from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, Operation, Pattern, Permiss
 from ottla.broker.metadata.acls import AccessRules, acl_record
 from ottla.broker.metadata.records import RemoveAccessControlEntryRecord
 from ottla.broker.security.authorizer import MAX_CACHED, MAX_CACHED_NAME_LENGTH, Authorizer, require_anonymous
-from ottla.config.broker_config import STANDARD_AUTHORIZER
+from ottla.common.config.broker_config import STANDARD_AUTHORIZER
 from ottla.errors import TopicAuthorizationFailed
 from tests.broker.metadata.harness import config
 from tests.support import naive_acls as naive

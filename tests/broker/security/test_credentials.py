@@ -10,9 +10,9 @@ from ottla.broker.metadata.decision import Decision
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.credentials import MetadataCredentials, create_initial_users
 from ottla.broker.security.delegation_tokens import DelegationTokens
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
+from ottla.common.security.sasl.exchange import Identity
 from ottla.errors import DelegationTokenExpired, DelegationTokenNotFound, DelegationTokenOwnerMismatch
-from ottla.security.sasl.exchange import Identity
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import start
 

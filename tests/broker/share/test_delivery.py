@@ -11,9 +11,9 @@ from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.runtime.time_slices import SLICE_SECONDS, run_to_completion
 from ottla.broker.security.quotas import FETCH
 from ottla.broker.share.log_reader import FIRST_READ_BYTES
+from ottla.common.records.batch import MAGIC_AT
 from ottla.engine import ReadResult, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.records.batch import MAGIC_AT
 from ottla.storage.log import timestamp_search
 from tests.broker.harness import batch
 from tests.storage.harness import take_bytes

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from ottla.records.compression import Codec
+from ottla.common.records.compression import Codec
 from tests.support.polling import until
 from tests.support.share import ACCEPT, RELEASE, Queue, on_manual_clock
 from tests.support.wire import batches_of

@@ -12,8 +12,8 @@ from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.runtime.share_state import ACKNOWLEDGED, ARCHIVING, StateRun, merge_runs
 from ottla.broker.share import shard
 from ottla.client.sync import Admin
+from ottla.common.protocol.internal.framing import decode_share_record
 from ottla.errors import CoordinatorLoadInProgress, NotCoordinator
-from ottla.protocol.internal.framing import decode_share_record
 from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
 from tests.broker.kafka_directories import DIRECTORIES, expectation

@@ -7,7 +7,7 @@ from random import Random
 from unittest.mock import patch
 
 from ottla.broker.local_peers import LocalPeers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.model import EPOCH_BUMP_VERSION
 from ottla.server import Server
 from ottla.testing.memory import MemoryFileSystem

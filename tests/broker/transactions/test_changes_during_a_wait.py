@@ -7,7 +7,7 @@ import pytest
 from ottla import errors
 from ottla.acls import ANONYMOUS, Acl, Operation, Resource
 from ottla.broker.transactions import shard as shard_module
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
 from tests.broker.transactions.harness import PARTITIONS, deliver, on_simulated_broker
 from tests.support.acls import AUTHORIZER
 from tests.support.batches import batch

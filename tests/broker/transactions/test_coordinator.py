@@ -8,13 +8,17 @@ import pytest
 from ottla import errors
 from ottla.broker.transactions.participant import Participant
 from ottla.broker.transactions.state import LAST_EPOCH
+from ottla.common.protocol.internal.framing import encode_coordinator_key, encode_versioned
+from ottla.common.protocol.internal.transaction_records import TransactionLogKey, TransactionLogValue
+from ottla.common.protocol.messages.produce import ProduceResponse
+from ottla.common.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
+from ottla.common.protocol.messages.write_txn_markers import (
+    WritableTxnMarker,
+    WritableTxnMarkerTopic,
+    WriteTxnMarkersRequest,
+)
 from ottla.engine import StateRecord
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
-from ottla.protocol.internal.framing import encode_coordinator_key, encode_versioned
-from ottla.protocol.internal.transaction_records import TransactionLogKey, TransactionLogValue
-from ottla.protocol.messages.produce import ProduceResponse
-from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
-from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
 from tests.broker.transactions.harness import Connection, deliver, on_simulated_broker
 from tests.support.batches import batch
 from tests.support.transactions import KIP_98, KIP_890, PROTOCOLS, CommittedReader, committed, retrying

@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from ottla.records.batch import RecordBatch
+from ottla.common.records.batch import RecordBatch
 from tests.storage.harness import golden_lines
 from tests.support.transactions import KIP_98, WireProducer, find_coordinators, retrying
 from tests.support.wire import on_broker, produce_request, sign

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.main import main
-from ottla.records.builder import BatchBuilder
+from ottla.common.records.builder import BatchBuilder
 
 
 @pytest.fixture

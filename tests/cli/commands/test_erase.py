@@ -11,8 +11,8 @@ from ottla.cli.commands.erase.keys import Keys
 from ottla.cli.commands.erase.settings import TemporarySettings
 from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
+from ottla.common.schemas.wire import frame
 from ottla.errors import InvalidConfig, PolicyViolation
-from ottla.schemas.wire import frame
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import Ottla
 from tests.mirror.harness import Pair, committed, values

@@ -14,7 +14,7 @@ import pytest
 from ottla.cli.common.formats import format_writer
 from ottla.client import TopicPartition, sync
 from ottla.commitlog import CommitLog
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import Ottla
 

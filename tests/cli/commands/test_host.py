@@ -27,9 +27,9 @@ from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT
 from ottla.cli.commands.host.repository import Snapshot
 from ottla.cli.commands.host.rollback import find_dynamic_settings
 from ottla.client.config.properties import ClientProperties
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.properties import read_properties
-from ottla.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.properties import read_properties
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
 from tests.broker.metadata.harness import start
 from tests.cli.harness import Ottla
 from tests.cli.json_shapes import misfit

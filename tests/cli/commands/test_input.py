@@ -10,8 +10,8 @@ import pytest
 
 from ottla.cli.common import input_lines
 from ottla.cli.main import main
+from ottla.common.records.builder import BatchBuilder
 from ottla.errors import MessageTooLarge
-from ottla.records.builder import BatchBuilder
 from tests.support.memory import allocated_by
 
 BOM = b"\xef\xbb\xbf"

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.cli.commands.produce import key_placement
 from ottla.client import sync
-from ottla.records.hashing import partition_for_key
+from ottla.common.records.hashing import partition_for_key
 from tests.cli.harness import Ottla
 
 KEYS = [f"user{number}".encode() for number in range(30)]

@@ -7,9 +7,9 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.admin import ConfigResource
-from ottla.config.broker_config import BrokerConfig, ConfigError
-from ottla.config.broker_settings import OTTLA_SETTINGS
-from ottla.config.setting import READ_ONLY
+from ottla.common.config.broker_config import BrokerConfig, ConfigError
+from ottla.common.config.broker_settings import OTTLA_SETTINGS
+from ottla.common.config.setting import READ_ONLY
 from tests.cli.harness import Ottla
 from tests.console.support import text_of, visiting
 

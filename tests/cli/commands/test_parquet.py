@@ -15,7 +15,7 @@ from ottla.cli.commands.produce.input_record import InputRecord
 from ottla.cli.commands.produce.values import Conversion
 from ottla.client import sync
 from ottla.client.registry import Schema
-from ottla.schemas.wire import VALUE_HEADER, frame
+from ottla.common.schemas.wire import VALUE_HEADER, frame
 from ottla.tables import read_topic
 from tests.cli.harness import Ottla
 

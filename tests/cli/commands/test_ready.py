@@ -4,13 +4,13 @@ import pytest
 
 from ottla.cli.commands.ready import why_not_ready
 from ottla.cli.common.output import code_of
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.api_versions import ApiVersionsResponse
+from ottla.common.protocol.messages.create_topics import CreateTopicsResponse
+from ottla.common.protocol.messages.describe_configs import DescribeConfigsResponse
+from ottla.common.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
 from ottla.errors import CoordinatorLoadInProgress, KafkaError, UnsupportedVersion
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.api_versions import ApiVersionsResponse
-from ottla.protocol.messages.create_topics import CreateTopicsResponse
-from ottla.protocol.messages.describe_configs import DescribeConfigsResponse
-from ottla.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
 from tests.client.scripted import BOOTSTRAP, SERVED, ScriptedBroker, ScriptedCluster, hang_up, silence
 
 

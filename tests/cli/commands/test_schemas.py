@@ -12,7 +12,7 @@ from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_registry import read_schema
 from ottla.client import sync
 from ottla.client.registry import RegistryClient, RegistryDeserializer
-from ottla.schemas import extra
+from ottla.common.schemas import extra
 from tests.cli.harness import Ottla
 from tests.support.ports import find_free_port
 

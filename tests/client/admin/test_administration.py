@@ -15,6 +15,7 @@ from ottla.client.admin.configs import ConfigResource, ResourceType
 from ottla.client.admin.quorum import UpgradeType
 from ottla.client.admin.replicas import LogDirectory
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity, ScramCredential, ScramMechanism, salted
+from ottla.common.protocol.apis import ApiKey
 from ottla.dialects.kafka.router import Router
 from ottla.errors import (
     BrokerIdNotRegistered,
@@ -26,7 +27,6 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import NO_PRODUCER_ID
-from ottla.protocol.apis import ApiKey
 from ottla.testing.cluster import RunningBroker, running_broker
 
 T0 = TopicPartition("t", 0)

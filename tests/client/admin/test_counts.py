@@ -17,7 +17,7 @@ from ottla.client.admin.offset_reset import plan_reset
 from ottla.client.admin.setting_changes import check_change
 from ottla.client.admin.unread import measure_all_groups, measure_in_detail
 from ottla.client.requests.positions import RESET, parse_position
-from ottla.inputs.doubts import Doubts
+from ottla.common.inputs.doubts import Doubts
 
 NAMES = (f"t{number}" for number in count())
 MINUTE_MS = 60_000

@@ -8,6 +8,9 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 from ottla.client import Consumer, FetchSettings
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.errors import (
     CorruptMessage,
     FencedLeaderEpoch,
@@ -18,9 +21,6 @@ from ottla.errors import (
     UnknownLeaderEpoch,
     UnknownTopicId,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.client.scripted import (
     BOOTSTRAP,
     T0,

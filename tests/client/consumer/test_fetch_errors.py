@@ -6,9 +6,9 @@ import pytest
 
 from ottla.client import Admin, Consumer
 from ottla.client.errors import ConnectionLost
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.records.batch import MAGIC_AT
 from ottla.errors import KafkaError, NotLeaderOrFollower, OffsetOutOfRange
-from ottla.protocol.apis import ApiKey
-from ottla.records.batch import MAGIC_AT
 from tests.client.scripted import BOOTSTRAP, T0, ScriptedCluster, refuse, settings, silence
 from tests.client.scripted_consumer import a_consumer, filled, values
 from tests.simulation.applications.network import PLAIN_ADDRESS

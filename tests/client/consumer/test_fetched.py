@@ -4,12 +4,12 @@ import pytest
 
 from ottla.client.consumer.fetch_buffer import FetchedPartition
 from ottla.client.consumer.subscription import PartitionState
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.control import ControlType, control_key
+from ottla.common.records.reading import Aborted
 from ottla.errors import CorruptMessage
 from ottla.model import TopicPartition
-from ottla.records.batch import RecordBatch
-from ottla.records.builder import BatchBuilder
-from ottla.records.control import ControlType, control_key
-from ottla.records.reading import Aborted
 
 
 def batch(base_offset: int, count: int, *, producer_id: int = -1, control: ControlType | None = None) -> RecordBatch:

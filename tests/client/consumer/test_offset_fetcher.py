@@ -6,9 +6,9 @@ import pytest
 
 from ottla.client import OffsetAndMetadata
 from ottla.client.errors import LogTruncated
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.offset_for_leader_epoch import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,

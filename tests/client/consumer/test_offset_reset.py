@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.client import Consumer
-from ottla.config.offset_reset import OffsetReset, parse_duration_ms
+from ottla.common.config.offset_reset import OffsetReset, parse_duration_ms
 
 NOW_MS = 1_000_000_000_000
 

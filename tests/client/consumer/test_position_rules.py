@@ -8,12 +8,12 @@ from ottla.client import OffsetAndMetadata
 from ottla.client.consumer.consumer import core_of
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.errors import LogTruncated
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.list_offsets import ListOffsetsRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochRequest
 from ottla.errors import TopicAuthorizationFailed, UnsupportedVersion
 from ottla.model import LATEST_TIMESTAMP
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.list_offsets import ListOffsetsRequest
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochRequest
 from tests.client.scripted import T0
 from tests.client.scripted_consumer import a_consumer, filled, values
 

@@ -10,10 +10,10 @@ from ottla.client.consumer.consumer import core_of
 from ottla.client.consumer.epochs import EpochEnd, EpochHistory
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.errors import LogTruncated
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.metadata import MetadataResponse
+from ottla.common.protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochRequest
 from ottla.errors import NotLeaderOrFollower, OffsetOutOfRange
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.metadata import MetadataResponse
-from ottla.protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochRequest
 from tests.client.scripted import T0, ScriptedCluster
 from tests.client.scripted_consumer import a_consumer, values
 from tests.client.scripted_group import GroupCluster

@@ -11,8 +11,8 @@ from ottla.client import Consumer, FetchSettings, OffsetAndMetadata
 from ottla.client.consumer.epochs import EpochEnd, EpochHistory
 from ottla.client.errors import LogTruncated
 from ottla.client.requests.positions import END, START
-from ottla.protocol.apis import ApiKey
-from ottla.records.batch import stamp
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.records.batch import stamp
 from tests.client.scripted import BOOTSTRAP, T0, settings, silence
 from tests.client.scripted_consumer import a_consumer, values
 from tests.client.scripted_group import GroupCluster

@@ -15,7 +15,7 @@ from itertools import islice
 import pytest
 
 from ottla.client import Consumer, TopicPartition, sync
-from ottla.protocol.apis import ApiKey
+from ottla.common.protocol.apis import ApiKey
 from ottla.testing.cluster import broker_in_thread
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, silence
 from tests.client.scripted_group import GroupCluster

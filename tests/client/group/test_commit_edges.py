@@ -9,6 +9,15 @@ from ottla.client.consumer.consumer import core_of
 from ottla.client.errors import NotAssigned
 from ottla.client.group import offsets
 from ottla.client.group.coordinator import CoordinatorLink
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.consumer_group_heartbeat import (
+    Assignment,
+    ConsumerGroupHeartbeatRequest,
+    TopicPartitions,
+)
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest
 from ottla.errors import (
     CoordinatorLoadInProgress,
     OffsetMetadataTooLarge,
@@ -17,11 +26,6 @@ from ottla.errors import (
     UnstableOffsetCommit,
 )
 from ottla.model import ZERO_TOPIC_ID
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.consumer_group_heartbeat import Assignment, ConsumerGroupHeartbeatRequest, TopicPartitions
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, TOPIC_ID, HangUp, settings
 from tests.client.scripted_consumer import values
 from tests.client.scripted_group import GroupCluster, moved_to

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from ottla.client import Consumer, GroupSettings
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.errors import IllegalGeneration, RebalanceInProgress, StaleMemberEpoch
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, settings
 from tests.client.scripted_consumer import values
 from tests.client.scripted_group import GroupCluster

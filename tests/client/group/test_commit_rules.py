@@ -6,16 +6,16 @@ from functools import partial
 import pytest
 
 from ottla.client import Consumer, GroupSettings, OffsetAndMetadata, RebalanceListener, TopicPartition
-from ottla.errors import IllegalGeneration, OffsetMetadataTooLarge, RebalanceInProgress, UnknownMemberId, UnknownTopicId
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
-from ottla.protocol.messages.offset_fetch import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchResponse,
     OffsetFetchResponsePartition,
     OffsetFetchResponseTopic,
 )
+from ottla.errors import IllegalGeneration, OffsetMetadataTooLarge, RebalanceInProgress, UnknownMemberId, UnknownTopicId
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, settings, silence
 from tests.client.scripted_consumer import values
 from tests.client.scripted_group import GroupCluster, limit_version, rebalancing

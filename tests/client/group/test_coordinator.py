@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from ottla.client import Consumer, OffsetAndMetadata
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.errors import CoordinatorNotAvailable, GroupAuthorizationFailed, NotCoordinator
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.client.scripted import BOOTSTRAP, T0, ScriptedBroker, ScriptedCluster, hang_up, refuse_to_find, settings
 from tests.client.scripted_group import GroupCluster
 

@@ -9,6 +9,14 @@ import pytest
 
 from ottla.client import Consumer, GroupSettings, RebalanceListener, TopicPartition
 from ottla.client.admin.groups import Groups
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.consumer_group_heartbeat import (
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+)
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse
 from ottla.errors import (
     CoordinatorLoadInProgress,
     CoordinatorNotAvailable,
@@ -18,14 +26,6 @@ from ottla.errors import (
     UnreleasedInstanceId,
     UnstableOffsetCommit,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.consumer_group_heartbeat import (
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-)
-from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, ScriptedBroker, hang_up, refuse_to_find, settings, silence
 from tests.client.scripted_consumer import values
 from tests.client.scripted_group import GroupCluster, moved_to

@@ -10,6 +10,32 @@ from ottla.client.admin.groups import Groups
 from ottla.client.consumer.consumer import core_of
 from ottla.client.errors import NotAssigned
 from ottla.client.group.gate import PollGate
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.internal.consumer_protocol import (
+    ConsumerProtocolAssignment,
+    ConsumerProtocolAssignmentTopicPartition,
+    ConsumerProtocolSubscription,
+)
+from ottla.common.protocol.internal.framing import decode_versioned, encode_versioned
+from ottla.common.protocol.messages.consumer_group_heartbeat import (
+    Assignment,
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+    TopicPartitions,
+)
+from ottla.common.protocol.messages.describe_groups import (
+    DescribedGroup,
+    DescribedGroupMember,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+)
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse
+from ottla.common.protocol.messages.leave_group import LeaveGroupRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponseTopic
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest
+from ottla.common.protocol.messages.sync_group import SyncGroupResponse
 from ottla.errors import (
     CoordinatorLoadInProgress,
     FencedInstanceId,
@@ -19,32 +45,6 @@ from ottla.errors import (
     RebalanceInProgress,
     UnknownMemberId,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.internal.consumer_protocol import (
-    ConsumerProtocolAssignment,
-    ConsumerProtocolAssignmentTopicPartition,
-    ConsumerProtocolSubscription,
-)
-from ottla.protocol.internal.framing import decode_versioned, encode_versioned
-from ottla.protocol.messages.consumer_group_heartbeat import (
-    Assignment,
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-    TopicPartitions,
-)
-from ottla.protocol.messages.describe_groups import (
-    DescribedGroup,
-    DescribedGroupMember,
-    DescribeGroupsRequest,
-    DescribeGroupsResponse,
-)
-from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse
-from ottla.protocol.messages.leave_group import LeaveGroupRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponseTopic
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
-from ottla.protocol.messages.sync_group import SyncGroupResponse
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, TOPIC_ID, ScriptedLog, hang_up, settings, silence
 from tests.client.scripted_consumer import values
 from tests.client.scripted_group import GroupBroker, GroupCluster, limit_version, rebalancing

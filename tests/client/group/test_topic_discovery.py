@@ -3,10 +3,10 @@
 import asyncio
 
 from ottla.client import ClusterSettings, Consumer, GroupSettings
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
-from ottla.protocol.messages.sync_group import SyncGroupRequest
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest
 from tests.client.scripted import BOOTSTRAP
 from tests.client.scripted_group import HEARTBEAT_MS, GroupCluster
 from tests.simulation.applications.scripted import staged

@@ -11,10 +11,10 @@ from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import PartitionQueue, restamped
 from ottla.client.producer.delivery import Delivery
 from ottla.client.runtime.loop_guard import LoopGuard
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.compression import Codec
 from ottla.errors import InvalidProducerEpoch, MessageTooLarge, NotLeaderOrFollower
 from ottla.model import TopicPartition
-from ottla.records.batch import RecordBatch
-from ottla.records.compression import Codec
 
 SETTINGS = AccumulatorSettings(
     batch_size=1000,

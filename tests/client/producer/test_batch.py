@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from ottla.client import Delivery
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import (
     TopicAuthorizationFailed,
 )
-from ottla.protocol.apis import ApiKey
 from tests.client.scripted import (
     TOPIC,
     ScriptedCluster,

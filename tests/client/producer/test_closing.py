@@ -10,8 +10,8 @@ import pytest
 
 from ottla.client import Admin, Consumer, Producer, ProducerSettings, sync
 from ottla.client.errors import DeliveryExpired
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import UnknownTopicOrPartition
-from ottla.protocol.apis import ApiKey
 from tests.client.scripted import TOPIC, ScriptedCluster
 from tests.client.scripted_producer import a_producer, send_each, throttle
 from tests.simulation.applications.network import PLAIN_ADDRESS

@@ -7,6 +7,15 @@ import pytest
 
 from ottla.client import ProducerSettings
 from ottla.client.errors import DeliveryExpired, RefusedWithBatch
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.produce import (
+    BatchIndexAndErrorMessage,
+    PartitionProduceResponse,
+    ProduceRequest,
+    ProduceResponse,
+)
+from ottla.common.records.batch import RecordBatch
 from ottla.errors import (
     DuplicateSequenceNumber,
     InvalidProducerEpoch,
@@ -20,15 +29,6 @@ from ottla.errors import (
     UnknownProducerId,
     UnknownServerError,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.produce import (
-    BatchIndexAndErrorMessage,
-    PartitionProduceResponse,
-    ProduceRequest,
-    ProduceResponse,
-)
-from ottla.records.batch import RecordBatch
 from tests.client.scripted import (
     TOPIC,
     ScriptedBroker,

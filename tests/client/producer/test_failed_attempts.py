@@ -3,10 +3,10 @@
 import pytest
 
 from ottla.client.errors import DeliveryExpired
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.produce import PartitionProduceResponse
 from ottla.errors import KafkaStorageError, NotEnoughReplicas, NotLeaderOrFollower, TopicAuthorizationFailed
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.produce import PartitionProduceResponse
 from tests.client.scripted import TOPIC, ScriptedCluster, produced, refuse
 from tests.client.scripted_producer import a_producer
 

@@ -1,10 +1,10 @@
 """Producer ids and epochs as a broker sees them."""
 
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.errors import (
     UnknownProducerId,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from tests.client.scripted import (
     TOPIC,
     ScriptedCluster,

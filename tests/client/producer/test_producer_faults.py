@@ -9,11 +9,11 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 from ottla.client import Producer, ProducerSettings
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.produce import LeaderIdAndEpoch, PartitionProduceResponse, ProduceRequest
+from ottla.common.records.batch import RecordBatch
 from ottla.errors import MessageTooLarge, NotEnoughReplicas, NotLeaderOrFollower
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.produce import LeaderIdAndEpoch, PartitionProduceResponse, ProduceRequest
-from ottla.records.batch import RecordBatch
 from tests.client.scripted import (
     BOOTSTRAP,
     TOPIC,

@@ -2,11 +2,11 @@
 
 import pytest
 
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdResponse
 from ottla.errors import (
     ClusterAuthorizationFailed,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.init_producer_id import InitProducerIdResponse
 from tests.client.scripted import (
     TOPIC,
     ScriptedCluster,

@@ -8,6 +8,9 @@ import pytest
 from ottla.client import ClusterSettings, ConnectionSettings, Producer, TopicPartition
 from ottla.client.errors import DeliveryExpired
 from ottla.client.producer import failures
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdResponse
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.errors import (
     ClusterAuthorizationFailed,
     InvalidRecord,
@@ -16,9 +19,6 @@ from ottla.errors import (
     RequestTimedOut,
     SaslAuthenticationFailed,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.init_producer_id import InitProducerIdResponse
-from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.times import ExactTime
 from tests.client.producer.either import producers
 from tests.client.scripted import BOOTSTRAP, TOPIC, ScriptedCluster, hang_up, refuse, silence

@@ -5,19 +5,19 @@ from typing import Any
 
 import pytest
 
-from ottla.errors import (
-    FencedLeaderEpoch,
-    KafkaError,
-    NotLeaderOrFollower,
-)
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.produce import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.produce import (
     LeaderIdAndEpoch,
     NodeEndpoint,
     PartitionProduceResponse,
     ProduceRequest,
+)
+from ottla.errors import (
+    FencedLeaderEpoch,
+    KafkaError,
+    NotLeaderOrFollower,
 )
 from tests.client.scripted import (
     TOPIC,

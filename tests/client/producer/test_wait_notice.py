@@ -12,8 +12,8 @@ from ottla.cli.commands.produce.input_record import InputRecord, runs_of
 from ottla.cli.commands.produce.sending import TopicSender
 from ottla.cli.common.output import SHUTDOWN_SECONDS
 from ottla.client import ProducerSettings
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import NotEnoughReplicas
-from ottla.protocol.apis import ApiKey
 from tests.client.scripted import BOOTSTRAP, TOPIC, ScriptedCluster, refuse, silence
 from tests.client.scripted_producer import a_producer, send_each, throttle
 

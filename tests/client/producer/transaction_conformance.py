@@ -9,6 +9,7 @@ import pytest
 from ottla.client import ClusterSettings, GroupSettings, Producer, ProducerSettings, TopicPartition, sync
 from ottla.client.errors import CommitOutcomeUnknown, ConnectionLost, TransactionAborted
 from ottla.client.producer import transactions
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import (
     IllegalGeneration,
     InvalidProducerEpoch,
@@ -18,7 +19,6 @@ from ottla.errors import (
     UnknownMemberId,
     UnstableOffsetCommit,
 )
-from ottla.protocol.apis import ApiKey
 from tests.client.reading import committed_values
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from ottla.client import ClientProperties
 from ottla.client.registry import RegistryUnavailable
-from ottla.config.values import ConfigError
-from ottla.security.development import create_setup
+from ottla.common.config.values import ConfigError
+from ottla.common.security.development import create_setup
 from tests.client.registry.scripted import scripted_registry
 
 KAFKA = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.username": "k", "sasl.password": "p"}

@@ -7,10 +7,10 @@ import pytest
 from ottla.client.registry import RecordDecoder, RegistryClient, Schema
 from ottla.client.registry.decoder import explain, explain_at_once
 from ottla.client.registry.explaining import printed
-from ottla.inputs.json_lines import json_lines
+from ottla.common.inputs.json_lines import json_lines
+from ottla.common.records.record import Record
+from ottla.common.schemas.wire import VALUE_HEADER, frame
 from ottla.model import TopicPartition
-from ottla.records.record import Record
-from ottla.schemas.wire import VALUE_HEADER, frame
 
 pytestmark = pytest.mark.slow
 

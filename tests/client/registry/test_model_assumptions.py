@@ -9,7 +9,7 @@ from pydantic import BaseModel, create_model
 from ottla.client.registry.pydantic_models import assumptions, places, schema_copy
 from ottla.client.registry.pydantic_models.reader import ModelReader
 from ottla.client.registry.pydantic_models.writer import ModelWriter
-from ottla.schemas.named import branch_record
+from ottla.common.schemas.named import branch_record
 
 Paid, Refunded = (create_model(name, cents=(int, ...)) for name in ("Paid", "Refunded"))
 DECODED = SimpleNamespace(decode_named=lambda data: data)

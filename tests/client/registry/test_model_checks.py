@@ -37,9 +37,9 @@ from ottla.client.registry import InvalidValue, SchemaType
 from ottla.client.registry.pydantic_models.reader import ModelReader
 from ottla.client.registry.pydantic_models.schema_check import SchemaCheck
 from ottla.client.registry.pydantic_models.writer import ModelWriter
-from ottla.schemas.mismatch import Mismatch
-from ottla.schemas.model import Source
-from ottla.schemas.parsing import parse
+from ottla.common.schemas.mismatch import Mismatch
+from ottla.common.schemas.model import Source
+from ottla.common.schemas.parsing import parse
 from tests.client.registry.scripted import scripted_registry
 
 

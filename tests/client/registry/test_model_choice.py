@@ -33,7 +33,7 @@ from ottla.client.registry import InvalidValue
 from ottla.client.registry.pydantic_models import schema_copy
 from ottla.client.registry.pydantic_models.reader import ModelReader
 from ottla.client.registry.pydantic_models.writer import ModelWriter
-from ottla.schemas.named import branch_record
+from ottla.common.schemas.named import branch_record
 
 T = TypeVar("T")
 

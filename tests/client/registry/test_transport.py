@@ -21,7 +21,7 @@ from ottla.client.registry import (
     RegistryUnavailable,
     Schema,
 )
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 from tests.client.registry.scripted import scripted_registry
 from tests.support.ports import find_free_port
 

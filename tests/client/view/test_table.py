@@ -5,8 +5,8 @@ from hypothesis import strategies as st
 
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.view.table import Table
+from ottla.common.records.record import Record
 from ottla.model import TopicPartition
-from ottla.records.record import Record
 from ottla.tables.latest import latest_of
 from ottla.tables.ranges import RecordChunk
 from tests.support.memory import allocated_by

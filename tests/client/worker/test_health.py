@@ -11,8 +11,8 @@ from ottla.client import Consumer, ConsumerCollector, FetchSettings, Retry, sync
 from ottla.client.consumer import commit_sender
 from ottla.client.consumer.consumer import core_of
 from ottla.client.sync import metrics
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import GroupAuthorizationFailed
-from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import FOREVER, PROTOCOLS, T0, Handler, distinct, fill, member, processing
 from tests.simulation.applications.scripted import staged
 from tests.support.polling import until

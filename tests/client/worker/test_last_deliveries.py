@@ -11,9 +11,9 @@ from ottla.client import Admin, Batched, ClusterSettings, DeadLetters, Retry, sy
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.client.errors import JobNotSaved, LockLost
 from ottla.client.worker.letters.letter_format import ERROR, PROVISIONAL, REPLAYED, letter_id
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from ottla.errors import OutOfSpace
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from tests.client.worker.processing import FOREVER, Handler, dead_letters, member
 from tests.client.worker.queues import (
     POLICY,

@@ -15,9 +15,9 @@ from ottla.client.consumer import unfinished
 from ottla.client.consumer.commits import PROCESS_COMMIT_SECONDS, SECOND_TRY_SECONDS
 from ottla.client.consumer.consumer import core_of
 from ottla.client.group import lease
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import CoordinatorLoadInProgress, GroupAuthorizationFailed, KafkaError, RebalanceInProgress
 from ottla.model import IsolationLevel
-from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import (
     FOREVER,
     PROTOCOLS,

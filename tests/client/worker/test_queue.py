@@ -24,10 +24,10 @@ from ottla.client.admin.share_groups import ShareGroups, ShareOffset
 from ottla.client.errors import BlockedByTransaction, NotAssigned
 from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.worker.queue.source import WAITING_JOBS
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
+from ottla.common.protocol.messages.share_fetch import ShareFetchRequest
 from ottla.errors import CorruptMessage, OffsetNotAvailable, RequestTimedOut, UnsupportedVersion
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
-from ottla.protocol.messages.share_fetch import ShareFetchRequest
 from tests.client.worker.processing import FOREVER, T0, Handler, dead_letters, member
 from tests.client.worker.queues import (
     POLICY,

@@ -10,8 +10,8 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.client.errors import ClientClosed
 from ottla.client.worker.letters.letter_format import REPLAYED, letter_id
 from ottla.client.worker.replay import Replay
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import GroupIdNotFound, MessageTooLarge, RequestTimedOut, UnknownTopicOrPartition
-from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import T0, Handler, committed, dead_letters, distinct, fill, process, processing
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.process import Bug

@@ -10,7 +10,7 @@ import pytest
 from ottla.client import Batched, Consumer, DeadLetters, Producer, ProducerSettings
 from ottla.client.worker import replay as replay_module
 from ottla.client.worker.letters.letter_format import letter_id
-from ottla.protocol.apis import ApiKey
+from ottla.common.protocol.apis import ApiKey
 from tests.client.worker.processing import dead_letters
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.process import Bug

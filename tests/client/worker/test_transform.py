@@ -27,6 +27,10 @@ from ottla.client.admin import ConfigResource
 from ottla.client.producer.outputs import OutputWriter
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.serializers import PreparedSerializer
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import encode
+from ottla.common.protocol.messages.end_txn import EndTxnResponse
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.errors import (
     GroupAuthorizationFailed,
     InvalidRecord,
@@ -38,10 +42,6 @@ from ottla.errors import (
     UnknownServerError,
     UnknownTopicOrPartition,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import encode
-from ottla.protocol.messages.end_txn import EndTxnResponse
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.testing.cluster import running_broker
 from tests.client.worker.processing import FOREVER, PROTOCOLS, T0, Handler, committed, distinct, fill
 from tests.simulation.applications.members import PROTOCOLS as PROTOCOL_SETTINGS

@@ -7,8 +7,8 @@ import pytest
 
 from ottla.client import Admin, ClusterSettings, Consumer, DeadLetters, NewRecord, Producer, ProducerSettings, Skip
 from ottla.client.network.cluster import Cluster
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import TopicAuthorizationFailed, UnknownTopicOrPartition
-from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import PROTOCOLS, committed
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged

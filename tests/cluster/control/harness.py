@@ -12,7 +12,7 @@ from ottla.cluster.errors import ClusterError
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.tools.health import read_health
 from ottla.cluster.tools.recovery import accept_loss
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.model import TopicPartition
 from ottla.server import Server
 from tests.cluster.proxy import Proxy

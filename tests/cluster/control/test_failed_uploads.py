@@ -10,10 +10,10 @@ from ottla.cluster.control.probes import ENTRY_PROBE_BYTES
 from ottla.cluster.data.uploader import upload
 from ottla.cluster.errors import StoreError, StoreRefused
 from ottla.cluster.store import folder
+from ottla.common.health.health import ProblemKind
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.errors import NotLeaderOrFollower, OutOfOrderSequenceNumber
-from ottla.health.health import ProblemKind
 from ottla.model import ProducerIdentity, TopicPartition
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.support.batches import batch, writable_batch
 from tests.support.polling import until

@@ -13,8 +13,8 @@ from ottla.cluster.control.metadata_log import Proposal, read_batches
 from ottla.cluster.database.schema import HALTED, IMPORTING
 from ottla.cluster.errors import ClusterError, CommitsLost, CorruptData
 from ottla.cluster.tools.stopped import fence_stopped_brokers
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.errors import NotLeaderOrFollower
-from ottla.protocol.messages.metadata import MetadataRequest
 from tests.cluster.control.harness import clustered
 from tests.support.batches import batch
 from tests.support.polling import until

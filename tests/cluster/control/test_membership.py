@@ -4,16 +4,16 @@ import asyncio
 
 import pytest
 
+from ottla.common.protocol.messages.describe_cluster import DescribeClusterRequest
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.common.protocol.messages.list_groups import ListGroupsRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest
+from ottla.common.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.dialects.kafka.handlers.produce_fast_path import TIMEOUT_FACTOR
 from ottla.engine import Ticket
 from ottla.errors import CoordinatorLoadInProgress, NotLeaderOrFollower, RebalanceInProgress, RequestTimedOut
 from ottla.model import TopicPartition
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.sync_group import SyncGroupRequest
-from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.server import StartError
 from tests.cluster.control.harness import SHORT_LEASE, SHORT_LEASE_MS, clustered
 from tests.support.batches import batch

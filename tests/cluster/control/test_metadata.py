@@ -10,6 +10,15 @@ from ottla.client.errors import ConnectionLost
 from ottla.client.network.dialer import open_connection
 from ottla.client.security.sasl import SaslScram
 from ottla.cluster.control.metadata_log import read_batches, read_log, write_snapshot
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+    ScramCredentialDeletion,
+)
+from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.write_txn_markers import WriteTxnMarkersRequest
 from ottla.errors import (
     InvalidConfig,
     InvalidPartitions,
@@ -17,15 +26,6 @@ from ottla.errors import (
     SaslAuthenticationFailed,
     TopicAuthorizationFailed,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.alter_user_scram_credentials import (
-    AlterUserScramCredentialsRequest,
-    ScramCredentialDeletion,
-)
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.write_txn_markers import WriteTxnMarkersRequest
 from tests.cluster.control.harness import clustered
 from tests.security.support import SASL, plain_login, scram_login
 from tests.support.acls import AUTHORIZER

@@ -9,7 +9,7 @@ import pytest
 
 from ottla.cluster.tools.health import read_health
 from ottla.cluster.tools.missing_reports import Finding, Look, ReportWatch
-from ottla.health.health import Problem, ProblemKind
+from ottla.common.health.health import Problem, ProblemKind
 from tests.cluster.control.harness import clustered, until_reported
 from tests.support.polling import until
 

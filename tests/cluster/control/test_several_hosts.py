@@ -17,9 +17,9 @@ from ottla.cluster.control.reports import can_another_lead
 from ottla.cluster.errors import DatabaseError
 from ottla.cluster.tools.health import read_health
 from ottla.cluster.tools.removal import remove_broker
+from ottla.common.health.health import ProblemKind
+from ottla.common.security.tls.certificates import issue_certificate
 from ottla.dialects.rejections import MIN_HANG_UPS
-from ottla.health.health import ProblemKind
-from ottla.security.tls.certificates import issue_certificate
 from tests.cluster.control.harness import clustered, until_reported
 from tests.security.support import CA, TLS_CLIENT, key_store, principal
 from tests.support.polling import until

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.cluster.control.silence import Beat, Silence
 from ottla.cluster.limits import Limits
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 
 
 @pytest.mark.parametrize(

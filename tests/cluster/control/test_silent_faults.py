@@ -16,7 +16,7 @@ from ottla.cluster.errors import StoreError
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.store.database_store import DatabaseStore
 from ottla.cluster.tools.health import read_health
-from ottla.health.health import Problem, ProblemKind
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.model import LATEST_TIMESTAMP, TopicPartition
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.cluster.proxy import Proxy

@@ -12,11 +12,11 @@ from ottla.cluster.data.log import ClusterLog
 from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.ownership import Assignment, assign_partitions
 from ottla.cluster.services import open_services
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.reading import decode
 from ottla.engine import Pending, ReadLimit
 from ottla.model import IsolationLevel, ProducerIdentity, TopicId, TopicPartition, TxnMarker
-from ottla.records.reading import decode
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.engine.conformance import bytes_of
 from tests.support.batches import writable_batch

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import CLUSTER_CAP
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.size_cap import CLUSTER_CAP
 from tests.cluster.data.harness import completed, durable, on_loop, topic_id
 from tests.storage.cleanup.model import Model
 

@@ -10,12 +10,12 @@ from ottla.cluster.data import packer, sealer
 from ottla.cluster.data.log import ClusterStateStore
 from ottla.cluster.errors import StoreError
 from ottla.cluster.ownership import delete_topics
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.compression import Codec
 from ottla.engine import Pending, Shard
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.model import EARLIEST_TIMESTAMP, MAX_TIMESTAMP, OFFSETS_TOPIC, TopicPartition
-from ottla.records.compression import Codec
 from ottla.storage.log import timestamp_search
 from tests.cluster.data.harness import (
     BUDGET,

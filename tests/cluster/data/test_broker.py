@@ -7,10 +7,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig, ConfigError
+from ottla.common.config.broker_config import BrokerConfig, ConfigError
+from ottla.common.protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+)
 from ottla.errors import KafkaStorageError, RequestTimedOut
 from ottla.model import EARLIEST_TIMESTAMP
-from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from ottla.server import Server, StartError
 from tests.cluster.brokers import LONG_LEASE
 from tests.cluster.data.harness import LARGE, TP

@@ -13,11 +13,11 @@ from ottla.cluster.data import committer, sealer
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.log import ClusterStateStore
 from ottla.cluster.errors import ClusterError, StoreError
+from ottla.common.records.compression import Codec
+from ottla.common.records.validation import ProduceRules, validate_produced
 from ottla.engine import ReadLimit, Shard
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import OFFSETS_TOPIC, TopicPartition
-from ottla.records.compression import Codec
-from ottla.records.validation import ProduceRules, validate_produced
 from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER
 from tests.cluster.data.harness import BUDGET, LARGE, OTHER, TP, durable, on_loop, settled, topic_id
 from tests.cluster.proxy import Proxy

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.cluster.data import collector, old_snapshots, packer, sealer, vacuum, wal, writer
 from ottla.cluster.errors import DatabaseFull, StoreError
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, transactional
 from tests.support.polling import until
 

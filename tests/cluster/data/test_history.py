@@ -6,7 +6,7 @@ import pytest
 
 from ottla.cluster.data import block_cache, compactor, pager, retention
 from ottla.cluster.errors import DatabaseError
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import MAX_TIMESTAMP

@@ -6,7 +6,7 @@ import math
 import pytest
 
 from ottla.cluster.errors import CommitsLost, LeaseLost
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.errors import NotLeaderOrFollower
 from tests.cluster.data.harness import LARGE, TP, completed, on_loop, use_small_pages
 

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.cluster.data import size_cap, usage
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 from ottla.engine import ALL_FINISHED
 from ottla.errors import OutOfSpace
 from ottla.storage.log.guard_without_broker import GuardWithoutBroker

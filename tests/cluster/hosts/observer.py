@@ -11,7 +11,7 @@ from contextlib import suppress
 from itertools import count
 from threading import Event
 
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from tests.cluster.hosts.network import BROKERS
 from tests.cluster.hosts.programs import PARTITIONS
 from tests.cluster.hosts.site import bootstrap

@@ -4,7 +4,7 @@ import operator
 from random import Random
 
 from ottla.cluster.limits import Limits
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from tests.cluster.simulation.faults import SHARED_KINDS, SINGLE_KINDS, SLOW_KINDS, Fault, draw_spans
 from tests.cluster.simulation.model import Broker, World
 

@@ -3,11 +3,11 @@
 import asyncio
 import tarfile
 
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.errors import NotLeaderOrFollower
 from ottla.model import LATEST_TIMESTAMP
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.server import Server
 from tests.cluster.brokers import LONG_LEASE
 from tests.support.pages import ROOT

@@ -18,10 +18,10 @@ from ottla.cluster.data import restore
 from ottla.cluster.errors import ClusterError, StoreError
 from ottla.cluster.tools import exporter, importer
 from ottla.cluster.tools.export_directory import exporting_to
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.protocol.internal.framing import encode_metadata_record
 from ottla.engines.stopped_broker import open_stopped_broker
 from ottla.model import LATEST_TIMESTAMP
-from ottla.protocol.internal.framing import encode_metadata_record
 from ottla.server import StartError
 from ottla.storage.logdir.directory import EXPORT_MARKER, LOCK_FILE
 from tests.cluster.brokers import Node

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.jafka_properties import from_jafka
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.jafka_properties import from_jafka
 from ottla.server import Server, StartError
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.jafka.harness import Client, fetch, kafka_append, kafka_values, message, offsets, produce

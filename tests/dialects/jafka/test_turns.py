@@ -14,8 +14,8 @@ from ottla.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
 from ottla.broker.adapters.value_reader import read_values
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.common.records.jafka import PIECE_BYTES
 from ottla.errors import UnknownTopicOrPartition
-from ottla.records.jafka import PIECE_BYTES
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.jafka.harness import (
     SECONDS,

@@ -2,15 +2,20 @@
 
 from collections.abc import Sequence
 
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.connection import ClientConnection, FrameReader, ReceiveBuffers, ReceivedResponse
+from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import KafkaSession
 from ottla.dialects.session import Part, Peer
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.connection import ClientConnection, FrameReader, ReceiveBuffers, ReceivedResponse
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.batches import writable_batch
 

@@ -14,11 +14,11 @@ from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.quotas import PRODUCE, REQUEST_TIME
+from ottla.common.protocol.apis import ApiKey
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.session import MAX_INLINE_BYTES
 from ottla.dialects.session import Peer
 from ottla.errors import CorruptMessage, KafkaStorageError, OutOfSpace, TransactionalIdAuthorizationFailed
-from ottla.protocol.apis import ApiKey
 from ottla.testing.clock import START_WALL_MS
 from tests.dialects.kafka.conversation import Conversation
 from tests.dialects.kafka.handlers.harness import HandlerHarness

@@ -11,13 +11,13 @@ from ottla.broker.metadata.alter_scram_users import CredentialUpsertion
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.scram_users import ScramMechanism
 from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.common.protocol.messages.fetch import FetchResponse
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla.common.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
+from ottla.common.security.sasl.oauthbearer import client_message
 from ottla.errors import SaslAuthenticationFailed, TopicAuthorizationFailed
-from ottla.protocol.messages.fetch import FetchResponse
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
-from ottla.security.sasl.oauthbearer import client_message
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.security.support import SASL, UNSIGNED_JAAS, plain_login, scram_login
 from tests.support import share

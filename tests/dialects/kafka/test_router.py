@@ -5,10 +5,10 @@ from types import ModuleType
 
 import pytest
 
+from ottla.common.protocol.apis import API, ApiKey
 from ottla.dialects.kafka.dialect import IMPORT_AFTER_SECONDS, KafkaDialect
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.protocol.apis import API, ApiKey
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 

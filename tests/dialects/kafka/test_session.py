@@ -14,6 +14,21 @@ import pytest
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.runtime.time_slices import TimeSlices
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.connection import FrameReader, ReceiveBuffers, ReceivedResponse
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from ottla.common.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from ottla.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.dialects.kafka.cluster_gate import run_handler
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS
@@ -22,21 +37,6 @@ from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import HELD_BYTES, MAX_ELEMENTS, MAX_INLINE_ELEMENTS, KafkaSession
 from ottla.dialects.session import Part, Peer
 from ottla.errors import CorruptMessage, InvalidFetchSessionEpoch, OutOfOrderSequenceNumber, UnknownTopicId
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.connection import FrameReader, ReceiveBuffers, ReceivedResponse
-from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from ottla.protocol.messages.produce import (
-    PartitionProduceData,
-    ProduceRequest,
-    ProduceResponse,
-    TopicProduceData,
-)
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
 from ottla.storage.log.segment import SPAN_FROM_BYTES
 from tests.dialects.kafka.conversation import TOPIC, Conversation, RecordingChannel, base_offsets, batch, fetch, produce
 from tests.dialects.kafka.handlers.harness import HandlerHarness

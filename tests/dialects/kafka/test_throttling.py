@@ -9,10 +9,10 @@ from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.quotas import FETCH, MIN_PURGE_SIZE, MUTATIONS, PRODUCE, Buckets
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Peer
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.dialects.kafka.conversation import TOPIC, Conversation, fetch, produce
 from tests.dialects.kafka.handlers.harness import HandlerHarness

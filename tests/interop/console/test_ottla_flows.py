@@ -8,9 +8,9 @@ from playwright.sync_api import expect
 from ottla.client import ClientProperties
 from ottla.client.registry import RegistryClient, RegistrySettings, Schema
 from ottla.client.sync import Admin, Producer, ShareConsumer
+from ottla.common.schemas.wire import frame
+from ottla.common.security.development import create_setup
 from ottla.errors import TopicAuthorizationFailed
-from ottla.schemas.wire import frame
-from ottla.security.development import create_setup
 from tests.interop.console.actions import HTML, column, follow, row, submit
 from tests.support.web import FREE, serve_with_http, standalone_console
 

@@ -14,14 +14,14 @@ from typing import Any, Final, NamedTuple
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
 
+from ottla.common.protocol.messages.describe_client_quotas import DescribeClientQuotasRequest
+from ottla.common.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from ottla.common.protocol.messages.describe_user_scram_credentials import DescribeUserScramCredentialsRequest
+from ottla.common.protocol.messages.metadata import MetadataRequest
+from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
+from ottla.common.records.batch import split_batches
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, MAX_TIMESTAMP
-from ottla.protocol.messages.describe_client_quotas import DescribeClientQuotasRequest
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
-from ottla.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from ottla.protocol.messages.describe_user_scram_credentials import DescribeUserScramCredentialsRequest
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
-from ottla.records.batch import split_batches
 from tests.support.wire import WireBroker, broker_at, fetch_request
 
 READ_COMMITTED: Final = 1

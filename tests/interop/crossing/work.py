@@ -26,7 +26,7 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # its stubs f
     UserScramCredentialUpsertion,
 )
 
-from ottla.protocol.messages.alter_client_quotas import (
+from ottla.common.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
     AlterClientQuotasRequestEntryData,
     EntityData,

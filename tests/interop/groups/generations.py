@@ -2,9 +2,9 @@
 
 from confluent_kafka import Consumer, TopicPartition
 
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
-from ottla.protocol.internal.framing import RawCoordinatorRecord, decode_group_record, decode_versioned
-from ottla.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
+from ottla.common.protocol.internal.framing import RawCoordinatorRecord, decode_group_record, decode_versioned
+from ottla.common.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue
 
 OFFSETS_TOPIC = "__consumer_offsets"
 SECONDS = 30.0

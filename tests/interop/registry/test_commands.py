@@ -10,9 +10,9 @@ import pytest
 from ottla.acls import Acl, Operation, Resource
 from ottla.client.config.properties import ClientProperties
 from ottla.client.sync import Admin
-from ottla.security.development import create_setup
-from ottla.security.tls.certificates import create_authority, issue_certificate
-from ottla.system.addresses import LOCAL_HOSTS
+from ottla.common.security.development import create_setup
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.system.addresses import LOCAL_HOSTS
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA, command, refused, serving

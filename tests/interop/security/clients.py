@@ -17,9 +17,9 @@ from kafka.net.sasl.oauth import AbstractTokenProvider
 
 from ottla.client.config.properties import ClientProperties
 from ottla.client.sync import Producer
-from ottla.config.java_classes import SECURITY_PACKAGE
-from ottla.config.properties import format_properties
-from ottla.security.sasl.jaas import format_jaas_config
+from ottla.common.config.java_classes import SECURITY_PACKAGE
+from ottla.common.config.properties import format_properties
+from ottla.common.security.sasl.jaas import format_jaas_config
 from tests.interop.brokers import OTTLA, ROOT
 from tests.interop.clients.client import run
 from tests.interop.clients.franz import FRANZ

@@ -13,12 +13,12 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from ottla.client.config.properties import ClientProperties
 from ottla.client.sync import Admin
-from ottla.config.java_classes import SECURITY_PACKAGE
-from ottla.config.properties import format_properties
+from ottla.common.config.java_classes import SECURITY_PACKAGE
+from ottla.common.config.properties import format_properties
+from ottla.common.security.sasl.jaas import LOGIN_MODULES, format_jaas_config
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.system.addresses import LOCAL_HOSTS
 from ottla.errors import KafkaError
-from ottla.security.sasl.jaas import LOGIN_MODULES, format_jaas_config
-from ottla.security.tls.certificates import create_authority, issue_certificate
-from ottla.system.addresses import LOCAL_HOSTS
 from tests.interop.brokers import OTTLA, BrokerProcess
 from tests.interop.clients.client import run
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java

@@ -7,8 +7,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, load_pem_private_key, pkcs12
 
-from ottla.security.tls.certificates import issue_certificate
-from ottla.security.tls.stores import install_trust_store
+from ottla.common.security.tls.certificates import issue_certificate
+from ottla.common.security.tls.stores import install_trust_store
 from tests.security.support import BROKER, CA
 
 

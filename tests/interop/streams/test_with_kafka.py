@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from ottla.client import sync
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla.common.protocol.messages.delete_groups import DeleteGroupsRequest
 from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla
 from tests.interop.crossing.running import run
 from tests.interop.tool_runner import ToolRunner

@@ -4,8 +4,12 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from ottla.common.protocol.messages.write_txn_markers import (
+    WritableTxnMarker,
+    WritableTxnMarkerTopic,
+    WriteTxnMarkersRequest,
+)
 from ottla.model import LATEST_TIMESTAMP, TRANSACTION_TOPIC
-from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
 from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla
 from tests.interop.crossing.running import run
 from tests.interop.tool_runner import ToolRunner

@@ -4,14 +4,14 @@ from collections.abc import Callable
 
 import pytest
 
+from ottla.common.protocol.codec import DecodeError, decode, encode
+from ottla.common.protocol.internal import framing
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
+from ottla.common.protocol.internal.control_records import ControlRecordTypeSchema, EndTxnMarker
+from ottla.common.protocol.internal.framing import CoordinatorRecord, RawCoordinatorRecord, RawRecord
+from ottla.common.protocol.internal.group_records import OffsetCommitKey
+from ottla.common.protocol.internal.metadata_records import FeatureLevelRecord, NoOpRecord
 from ottla.errors import UnsupportedVersion
-from ottla.protocol.codec import DecodeError, decode, encode
-from ottla.protocol.internal import framing
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
-from ottla.protocol.internal.control_records import ControlRecordTypeSchema, EndTxnMarker
-from ottla.protocol.internal.framing import CoordinatorRecord, RawCoordinatorRecord, RawRecord
-from ottla.protocol.internal.group_records import OffsetCommitKey
-from ottla.protocol.internal.metadata_records import FeatureLevelRecord, NoOpRecord
 from tests.protocol.kafka_data import Json, Shown, lines, message_types
 
 CASES = list(lines("record_frames.jsonl.gz"))

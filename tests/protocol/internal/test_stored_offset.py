@@ -4,16 +4,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.errors import UnsupportedVersion
-from ottla.protocol.internal.framing import (
+from ottla.common.protocol.internal.framing import (
     CoordinatorRecord,
     decode_group_record,
     encode_coordinator_key,
     encode_versioned,
 )
-from ottla.protocol.internal.group_records import GroupMetadataKey, OffsetCommitKey, OffsetCommitValue
-from ottla.protocol.internal.stored_offset import read_stored_offset
-from ottla.protocol.primitives import DecodeError
+from ottla.common.protocol.internal.group_records import GroupMetadataKey, OffsetCommitKey, OffsetCommitValue
+from ottla.common.protocol.internal.stored_offset import read_stored_offset
+from ottla.common.protocol.primitives import DecodeError
+from ottla.errors import UnsupportedVersion
 
 KEY = encode_coordinator_key(OffsetCommitKey(group="group", topic="topic", partition=7))
 TOPIC_ID = bytes(range(16))

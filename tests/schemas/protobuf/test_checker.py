@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.schemas.wire import guid_of
+from ottla.common.schemas.wire import guid_of
 from tests.support.protobuf import EDITION, PROTO2, PROTO3, schema
 
 RECORDED = json.loads((Path(__file__).parents[2] / "golden/schemas/compatibility.json").read_text())["PROTOBUF"]

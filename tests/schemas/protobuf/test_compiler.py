@@ -10,10 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from ottla.schemas.model import InvalidSchema
-from ottla.schemas.protobuf.built_in import built_in_texts
-from ottla.schemas.protobuf.protoc import Protoc
-from ottla.system import child_watchdog
+from ottla.common.schemas.model import InvalidSchema
+from ottla.common.schemas.protobuf.built_in import built_in_texts
+from ottla.common.schemas.protobuf.protoc import Protoc
+from ottla.common.system import child_watchdog
 from tests.support.protobuf import PROTO3, schema, source
 
 CITY = PROTO3 + "package geo; message City { string name = 1; }"
@@ -172,7 +172,7 @@ def test_protoc_starts_again_after_it_dies(protoc, cause, error, reason, monkeyp
 
 FORKING = """
 import os
-from ottla.schemas.protobuf.protoc import PROTOC
+from ottla.common.schemas.protobuf.protoc import PROTOC
 
 def compile_in():
     PROTOC.compile("message M {}", {})

@@ -5,8 +5,8 @@ import base64
 import pytest
 from google.protobuf import descriptor_pb2
 
-from ottla.schemas.model import InvalidSchema
-from ottla.schemas.protobuf.built_in import built_in_texts
+from ottla.common.schemas.model import InvalidSchema
+from ottla.common.schemas.protobuf.built_in import built_in_texts
 from tests.support.protobuf import PROTO2, PROTO3, schema
 
 ALL_OF_PROTO2 = r"""syntax = "proto2";

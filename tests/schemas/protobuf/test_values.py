@@ -8,9 +8,9 @@ import pytest
 from google.protobuf import descriptor_pool, json_format, message_factory, timestamp_pb2
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from ottla.schemas.json_text import load_value
-from ottla.schemas.model import InvalidValue
-from ottla.schemas.protobuf.schema import parse, source_of
+from ottla.common.schemas.json_text import load_value
+from ottla.common.schemas.model import InvalidValue
+from ottla.common.schemas.protobuf.schema import parse, source_of
 from tests.support.protobuf import PROTO2, PROTO3, schema
 
 IMPORTS = "".join(
@@ -224,7 +224,7 @@ def test_json_is_not_changed_silently(shop):
 
 
 def test_a_small_record_cannot_expand_without_bound(shop, monkeypatch):
-    monkeypatch.setattr("ottla.schemas.protobuf.values.MAX_FIELDS", 100)
+    monkeypatch.setattr("ottla.common.schemas.protobuf.values.MAX_FIELDS", 100)
     assert len(shop.decode(b"\0" + b"\x4a\0" * 85)["lines"]) == 85
     with pytest.raises(InvalidValue, match="more than 100 fields"):
         shop.decode(b"\0" + b"\x4a\0" * 86)

@@ -12,10 +12,10 @@ from unittest.mock import patch
 from ottla.broker.share.given_up import GivenUp
 from ottla.client import DeadLetters, Producer, Retry, ShareConsumer, Skip
 from ottla.client.worker.letters.writer import DeadLetterWriter
+from ottla.common.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
+from ottla.common.protocol.messages.share_fetch import ShareFetchRequest
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType
-from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
-from ottla.protocol.messages.share_fetch import ShareFetchRequest
 from tests.simulation.applications.batches import choose_handler
 from tests.simulation.applications.process import Bug, WorkerApplication
 from tests.simulation.applications.processors import DEAD, BadRecord, letter_of

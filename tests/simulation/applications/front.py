@@ -6,15 +6,15 @@ from collections import deque
 from copy import copy
 
 from ottla import errors
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import decode, encode
+from ottla.common.protocol.headers import decode_request_header, encode_response_header
+from ottla.common.protocol.messages.fetch import FetchableTopicResponse, FetchResponse, FetchTopic, PartitionData
+from ottla.common.protocol.messages.metadata import MetadataResponseBroker
+from ottla.common.protocol.messages.produce import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
+from ottla.common.records.batch import stamp
+from ottla.common.records.reading import split_readable
 from ottla.model import EARLIEST_TIMESTAMP
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import decode, encode
-from ottla.protocol.headers import decode_request_header, encode_response_header
-from ottla.protocol.messages.fetch import FetchableTopicResponse, FetchResponse, FetchTopic, PartitionData
-from ottla.protocol.messages.metadata import MetadataResponseBroker
-from ottla.protocol.messages.produce import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
-from ottla.records.batch import stamp
-from ottla.records.reading import split_readable
 from tests.simulation.applications.cluster import NO_NODE
 from tests.simulation.clients.client import GROUP, TRANSACTION
 from tests.support.batches import writable_batch

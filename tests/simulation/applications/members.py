@@ -10,14 +10,14 @@ from ottla.client import Consumer, FetchSettings, GroupSettings, RebalanceListen
 from ottla.client.consumer.consumer import core_of
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import REMOVALS
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
+from ottla.common.protocol.internal.framing import decode_versioned
+from ottla.common.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla.common.protocol.messages.join_group import JoinGroupRequest
+from ottla.common.protocol.messages.leave_group import LeaveGroupRequest
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.errors import KafkaError, RebalanceInProgress, StaleMemberEpoch, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
-from ottla.protocol.internal.framing import decode_versioned
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest
-from ottla.protocol.messages.leave_group import LeaveGroupRequest
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.simulation.applications.front import DOOMED
 from tests.simulation.applications.process import Application, Bug
 from tests.simulation.applications.stage import FICKLE, MAX_POLL_SECONDS, SESSION_SECONDS

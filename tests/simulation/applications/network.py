@@ -5,9 +5,9 @@ import contextvars
 from collections import deque
 
 from ottla.client.security.sasl import SaslPlain
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import decode, encode
-from ottla.protocol.headers import decode_request_header
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import decode, encode
+from ottla.common.protocol.headers import decode_request_header
 from tests.simulation.applications.front import Front
 from tests.simulation.loop import PROCESS
 from tests.simulation.network import Transport

@@ -1,7 +1,7 @@
 """Applications that copy records in transactions: the output has each input exactly once, and in order."""
 
+from ottla.common.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from ottla.errors import KafkaError, UnstableOffsetCommit
-from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from tests.simulation.applications.members import Group, Member
 from tests.simulation.applications.process import Bug
 from tests.simulation.applications.producers import FATAL_ERRORS, new_producer, send

@@ -19,9 +19,9 @@ from ottla.client import (
     TopicPartition,
 )
 from ottla.client.worker.letters.writer import DeadLetterWriter
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.errors import KafkaError
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.simulation.applications.batches import check_offset_order, choose_handler
 from tests.simulation.applications.front import DOOMED
 from tests.simulation.applications.members import PROTOCOLS, Gap, Member

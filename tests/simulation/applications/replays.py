@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from ottla.client import Consumer, DeadLetters, FetchSettings, NewRecord, Producer, ProducerSettings, ReplayResult
 from ottla.client.errors import ClientClosed
 from ottla.client.worker.letters.policy import NOT_COUNTED
+from ottla.common.protocol.messages.end_txn import EndTxnRequest
 from ottla.errors import GroupIdNotFound, KafkaError
-from ottla.protocol.messages.end_txn import EndTxnRequest
 from tests.simulation.applications.batches import choose_handler
 from tests.simulation.applications.process import Application, Bug, WorkerApplication
 from tests.simulation.applications.processors import DEAD, BadRecord, read_committed

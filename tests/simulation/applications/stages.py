@@ -14,9 +14,9 @@ from ottla.client import (
     ProducerSettings,
 )
 from ottla.client.errors import ClientClosed
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.common.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from ottla.errors import KafkaError, MessageTooLarge
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
-from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from tests.simulation.applications.batches import check_offset_order, choose_handler
 from tests.simulation.applications.members import PROTOCOLS, Member
 from tests.simulation.applications.process import Bug, WorkerApplication

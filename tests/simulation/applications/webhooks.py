@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 
 from ottla.client import DeadLetters, Retry
-from ottla.health.health import ProblemKind
+from ottla.common.health.health import ProblemKind
 from tests.simulation.applications.crews import Crew, CrewMember
 from tests.simulation.applications.processors import DEAD, BadRecord
 from tests.simulation.applications.stage import LOCK_SECONDS, STEADY

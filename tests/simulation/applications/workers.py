@@ -3,9 +3,9 @@
 import asyncio
 
 from ottla.client import ShareConsumer
+from ottla.common.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from ottla.errors import KafkaError, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import AcknowledgeType
-from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from tests.simulation.applications.members import Gap
 from tests.simulation.applications.process import Application, Bug
 from tests.simulation.applications.stage import LOCK_SECONDS

@@ -3,8 +3,8 @@
 import asyncio
 
 from ottla import errors
+from ottla.common.records.reading import decode
 from ottla.model import IsolationLevel
-from ottla.records.reading import decode
 from tests.simulation.model import Violation, require
 from tests.simulation.network import Connection, check
 from tests.support.batches import batch

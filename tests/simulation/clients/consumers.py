@@ -4,9 +4,9 @@ import asyncio
 from contextlib import suppress
 
 from ottla import errors
-from ottla.protocol.codec import decode
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
-from ottla.protocol.internal.framing import encode_versioned
+from ottla.common.protocol.codec import decode
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
+from ottla.common.protocol.internal.framing import encode_versioned
 from tests.simulation.clients.client import FETCH_BYTES, GROUP, Client, check_exists, topics_field
 from tests.simulation.leases import Leases
 from tests.simulation.model import require

@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass
 
 from ottla import errors
-from ottla.records.batch import split_batches
+from ottla.common.records.batch import split_batches
 from tests.simulation.clients.client import topics_field
 from tests.simulation.clients.consumers import ConsumerMember, Group
 from tests.simulation.model import COMMITTED, require

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.system.pauses import Pause
+from ottla.common.system.pauses import Pause
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TP
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from fractions import Fraction
 from math import ceil
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import ALL_FINISHED
 from ottla.errors import OutOfSpace
 from ottla.model import TopicPartition

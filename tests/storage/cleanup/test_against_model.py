@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import SINGLE_CAP
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.size_cap import SINGLE_CAP
 from ottla.model import TopicId
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem

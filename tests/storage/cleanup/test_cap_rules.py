@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import MIN_SEGMENT_BYTES, CapSettings, may_delete_early
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.size_cap import MIN_SEGMENT_BYTES, CapSettings, may_delete_early
 from ottla.engine import ALL_FINISHED
 from ottla.model import SHARE_GROUP_STATE_TOPIC, TopicPartition
 from ottla.storage.cleanup.cap_rules import (

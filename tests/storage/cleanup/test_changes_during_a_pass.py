@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import POLICY_SETTING, SINGLE_CAP
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.size_cap import POLICY_SETTING, SINGLE_CAP
 from ottla.errors import OutOfSpace
 from ottla.model import TopicId
 from ottla.storage.log.guard_without_broker import GuardWithoutBroker

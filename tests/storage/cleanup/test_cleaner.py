@@ -15,15 +15,15 @@ from typing import Any
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import RecordBatch, split_batches
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.common.records.legacy import split_any
 from ottla.engine import LogOffsets, ReadLimit
 from ottla.model import AppendOrigin, TopicPartition
-from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.records.legacy import split_any
 from ottla.storage import worker
 from ottla.storage.cleanup import cleaner
 from ottla.storage.cleanup.compaction import READ_BYTES

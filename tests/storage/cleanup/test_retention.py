@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.storage.cleanup.retention import Expired, RetentionTarget, SegmentInfo, find_expired, scan_segments
 from ottla.storage.fs.files import LocalFileSystem
 from tests.storage.harness import TP, make_batch, open_log

@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import POLICY_SETTING, SINGLE_CAP
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.size_cap import POLICY_SETTING, SINGLE_CAP
 from ottla.testing.clock import START_WALL_MS
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, trim
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from tests.storage.harness import TOPIC_ID, TP, LogHarness
 from tests.support.batches import writable_batch
 

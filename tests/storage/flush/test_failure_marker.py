@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError
 from ottla.storage.fs.file_names import FLUSH_FAILED_MARKER

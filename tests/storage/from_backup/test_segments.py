@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.records.jafka import build_set
+from ottla.common.records.jafka import build_set
 from ottla.storage.from_backup.mends import Preview, write_mend
 from ottla.storage.from_backup.other_files import plan_jafka_segments
 from ottla.storage.from_backup.segments import KnownLog, SegmentPlanner

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.cluster.data.cache_directory import CacheDirectory
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import CLEANED_SUFFIX

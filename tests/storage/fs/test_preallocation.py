@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from tests.storage.disks import FaultyDisk
 from tests.storage.harness import UNCLEAN, make_batch, make_host, open_log

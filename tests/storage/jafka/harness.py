@@ -5,7 +5,7 @@ import struct
 import zlib
 from pathlib import Path
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.mirror import JafkaMirror
 from ottla.storage.jafka.topic_log import JafkaTopicLog

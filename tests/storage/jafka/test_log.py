@@ -6,7 +6,7 @@ from traceback import walk_tb
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import ALL_FINISHED
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.storage.jafka.index import ENTRY_BYTES

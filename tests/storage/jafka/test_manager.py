@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.reading import decode
 from ottla.engine import LogOffsets, ReadLimit, Ticket
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import (
@@ -18,7 +19,6 @@ from ottla.model import (
     NO_TIMESTAMP_MS,
     TopicPartition,
 )
-from ottla.records.reading import decode
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem

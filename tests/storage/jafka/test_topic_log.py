@@ -6,14 +6,14 @@ from random import Random
 
 import pytest
 
-from ottla.clock import Timers
-from ottla.config.log_config import LogConfig
+from ottla.common.clock import Timers
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
+from ottla.common.records.reading import decode
 from ottla.engine import ALL_FINISHED, LogOffsets, ReadLimit
 from ottla.errors import CorruptMessage, KafkaStorageError, OffsetOutOfRange, UnsupportedForMessageFormat
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
-from ottla.records.reading import decode
 from ottla.storage.jafka import index
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import ENTRY_EVERY_BYTES, READ_BYTES, JafkaTopicLog

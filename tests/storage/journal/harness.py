@@ -5,7 +5,7 @@ from copy import deepcopy
 from pathlib import Path
 from random import Random
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.storage.logdir.quorum_state import QuorumState, write_quorum_state
 from ottla.testing.clock import START_WALL_MS, ManualClock

@@ -10,12 +10,12 @@ from random import Random
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import split_batches
+from ottla.common.records.control import ControlType
 from ottla.engine import Shard, StateRecord, Ticket
 from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_TOPIC, TopicPartition
-from ottla.records.batch import split_batches
-from ottla.records.control import ControlType
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.kraft.log import (
     METADATA_SHARD,

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import RecordBatch
 from ottla.engine import ReadLimit
-from ottla.records.batch import RecordBatch
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log import index_cache
 from ottla.storage.log.timestamp_search import offset_for_timestamp

@@ -5,13 +5,13 @@ from traceback import walk_tb
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import HEADER_BYTES, RecordBatch
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.common.records.validation import ValidatedBatch
 from ottla.engine import LogOffsets, ReadLimit
 from ottla.errors import KafkaStorageError, OffsetOutOfRange, RecordListTooLarge
 from ottla.model import AppendOrigin
-from ottla.records.batch import HEADER_BYTES, RecordBatch
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.records.validation import ValidatedBatch
 from ottla.storage.fs.file_cache import SegmentSpan
 from ottla.storage.fs.files import LocalFile, LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.leader_epochs import LeaderEpochs

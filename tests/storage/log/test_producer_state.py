@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from ottla.common.records.control import ControlType, EndTransactionMarker
+from ottla.common.records.validation import ProduceRules, validate_produced
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import AppendOrigin
-from ottla.records.control import ControlType, EndTransactionMarker
-from ottla.records.validation import ProduceRules, validate_produced
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import (

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import OffsetOutOfRange
 from ottla.model import MAX_TIMESTAMP

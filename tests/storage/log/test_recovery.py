@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.crash import LastRun, Shutdown

@@ -8,10 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.legacy import split_any
 from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError
-from ottla.records.legacy import split_any
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.segment import Segment

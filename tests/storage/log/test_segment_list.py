@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.storage.log.index_cache import IndexCache
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment_list import SegmentList

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.compression import Codec
 from ottla.engine import Pending
 from ottla.model import MAX_TIMESTAMP
-from ottla.records.compression import Codec
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log import timestamp_search

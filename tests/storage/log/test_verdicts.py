@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.validation import ProduceRules, validate_produced
 from ottla.errors import KafkaError
 from ottla.model import AppendOrigin
-from ottla.records.validation import ProduceRules, validate_produced
 from tests.storage.harness import CLEAN, golden_lines, open_log
 
 BROKER = BrokerConfig.from_properties({})

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import RecordBatch, split_batches
 from ottla.engine import ReadLimit
 from ottla.model import TopicPartition
-from ottla.records.batch import RecordBatch, split_batches
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import ManualClock
 from tests.storage.harness import GOLDEN, make_manager, take_bytes

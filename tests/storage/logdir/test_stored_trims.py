@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import Pending
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId, TopicPartition

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit, Shard, StateRecord
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicPartition

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.health.health import ProblemKind
 from ottla.engine import ReadLimit, Ticket
 from ottla.errors import (
     InvalidReplicaAssignment,
@@ -17,7 +18,6 @@ from ottla.errors import (
     LogDirNotFound,
     OutOfOrderSequenceNumber,
 )
-from ottla.health.health import ProblemKind
 from ottla.model import TopicId, TopicPartition, format_uuid
 from ottla.storage.fs.file_names import MOVED_MARKER, PARTITION_METADATA
 from ottla.storage.fs.files import LocalFileSystem

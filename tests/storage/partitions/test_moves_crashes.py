@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock

@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId
 from tests.storage.disks import SimulatedPartition

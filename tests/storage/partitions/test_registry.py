@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, LogDirNotFound, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.remote import CorruptStoredLog, StoredLog, TailSegment, cache_context, restore_log
 from ottla.testing.clock import START_WALL_MS, ManualClock

@@ -9,7 +9,7 @@ from confluent_kafka import Producer
 
 from ottla.cli.registry import cli
 from ottla.client import sync
-from ottla.records.batch import split_batches
+from ottla.common.records.batch import split_batches
 from ottla.storage.backup.manifest import read_manifest, write_manifest
 from ottla.storage.fs.files import LocalFileSystem
 from tests.support.batches import batch

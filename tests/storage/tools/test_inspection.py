@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.config.log_config import LogConfig
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.records.jafka import build_set
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.common.records.jafka import build_set
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.tools.dump import NothingToShow, dump_file, plain_record
 from ottla.storage.tools.inspection import describe_directory, partition_directories

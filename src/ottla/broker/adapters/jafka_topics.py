@@ -25,15 +25,15 @@ from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.audit import log_change, topic_created, topic_deleted, topic_grown
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
-from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.topic_settings import FORMAT, JAFKA_FORMAT
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.jafka import PIECE_BYTES, Piece, SetWalk, build_set
+from ottla.common.records.rules import max_inflated_bytes
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, MessageTooLarge, TopicAlreadyExists, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.records.builder import BatchBuilder
-from ottla.records.jafka import PIECE_BYTES, Piece, SetWalk, build_set
-from ottla.records.rules import max_inflated_bytes
 
 BATCH_OVERHEAD_BYTES: Final = 4096
 HOUR_MS: Final = 3_600_000

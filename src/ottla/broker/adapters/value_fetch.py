@@ -12,7 +12,7 @@ from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.partition import PartitionRead
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.broker.runtime.response_memory import Claim
-from ottla.clock import Timer
+from ottla.common.clock import Timer
 from ottla.errors import KafkaError
 from ottla.model import ZERO_TOPIC_ID, TopicPartition
 

@@ -6,9 +6,9 @@ Decoding costs time per record, so it is done in chunks.
 from typing import Final, NamedTuple
 
 from ottla.broker.partition import Partition, take_bytes
+from ottla.common.records.reading import PIECE_BYTES, RecordReader, split_readable
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel
-from ottla.records.reading import PIECE_BYTES, RecordReader, split_readable
 
 CHUNK_BYTES: Final = 256 * 1024
 """About ten milliseconds of decoding."""

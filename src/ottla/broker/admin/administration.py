@@ -24,10 +24,10 @@ from ottla.broker.metadata.unregister import decide_unregister_broker, decide_un
 from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.system.random_ids import random_uuid
 from ottla.engine import LogDirectories, LogDirectoryInfo, ProducerSummary, RecordLog
 from ottla.errors import ReplicaNotAvailable, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.system.random_ids import random_uuid
 
 
 class Administration:

@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
-from ottla.config.alter import ConfigOperation, check_resource
-from ottla.config.describe import UNKNOWN_TYPE, ConfigSource, DescribedSetting
+from ottla.common.config.alter import ConfigOperation, check_resource
+from ottla.common.config.describe import UNKNOWN_TYPE, ConfigSource, DescribedSetting
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError
 
 ROOT: Final = "root"
@@ -86,12 +86,12 @@ MODULES: Final = (
     "ottla.dialects.tls",
     "ottla.engines.cluster",
     "ottla.engines.local",
-    "ottla.health",
-    "ottla.security.sasl.jwks",
-    "ottla.security.sasl.oauthbearer",
-    "ottla.security.sasl.server",
-    "ottla.security.tls.server",
-    "ottla.security.tls.stores",
+    "ottla.common.health",
+    "ottla.common.security.sasl.jwks",
+    "ottla.common.security.sasl.oauthbearer",
+    "ottla.common.security.sasl.server",
+    "ottla.common.security.tls.server",
+    "ottla.common.security.tls.stores",
     "ottla.storage.backup.responder",
     "ottla.storage.backup.state",
     "ottla.storage.cleanup.cleaner",

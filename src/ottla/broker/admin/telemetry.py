@@ -8,7 +8,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Final
 
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.errors import (
     InvalidRequest,
     TelemetryTooLarge,

@@ -9,7 +9,7 @@ from typing import Final, final
 
 from ottla.broker.fetch.plan import NOT_SENT, ChangeTracker, FetchEntry
 from ottla.broker.partition import PartitionRead
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch
 from ottla.model import TopicId
 

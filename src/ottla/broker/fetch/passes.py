@@ -31,7 +31,7 @@ from ottla.broker.fetch.watches import Watches
 from ottla.broker.partition import NO_OFFSETS, Partition, PartitionRead, unknown_read
 from ottla.broker.runtime.response_memory import SPAN_BYTES, ResponseMemory
 from ottla.broker.runtime.time_slices import SLICE_SECONDS, Steps
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.engine import Pending, Ticket
 from ottla.errors import InconsistentTopicId, KafkaError, NotLeaderOrFollower, UnknownLeaderEpoch
 from ottla.model import NO_LEADER_EPOCH

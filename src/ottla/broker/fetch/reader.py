@@ -51,7 +51,7 @@ from ottla.broker.partition import Partition, PartitionRead
 from ottla.broker.runtime.purgatory import Purgatory, Waiting
 from ottla.broker.runtime.response_memory import ResponseMemory
 from ottla.broker.runtime.time_slices import SLICE_SECONDS, Steps, TimeSlices
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 
 WAKES_PER_STEP = 128  # not `Final`: the simulation lowers it
 """How many waiting fetches are woken between two checks of whether the time slice is used up."""

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import NamedTuple, Protocol
 
 from ottla.broker.groups.offsets import OffsetToCommit
-from ottla.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal.framing import CoordinatorRecord
 
 
 class GroupType(StrEnum):

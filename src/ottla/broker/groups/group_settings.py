@@ -5,9 +5,9 @@ from typing import Final
 
 from ottla.broker.groups.assignors import ASSIGNORS
 from ottla.broker.metadata.image import MetadataView
-from ottla.config.current_config import CurrentConfig
-from ottla.config.group_settings import GROUP_SETTINGS, within_bounds
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.config.group_settings import GROUP_SETTINGS, within_bounds
+from ottla.common.config.resource_type import ResourceType
 from ottla.errors import UnsupportedVersion
 
 STREAMS_VERSION: Final = "streams.version"

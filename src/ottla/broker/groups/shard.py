@@ -15,19 +15,19 @@ from ottla.broker.groups.group import Group
 from ottla.broker.groups.offsets import CommittedOffsets
 from ottla.broker.runtime.shards import RECORDS_PER_STEP, Done, ShardLog
 from ottla.broker.runtime.time_slices import Steps
-from ottla.engine import StateBatch, StateRecord
-from ottla.model import NO_LEADER_EPOCH, NO_PRODUCER_ID, ProducerIdentity, TxnMarker
-from ottla.protocol.internal.framing import (
+from ottla.common.protocol.internal.framing import (
     CoordinatorRecord,
     RawCoordinatorRecord,
     decode_group_record,
     encode_coordinator_key,
     encode_versioned,
 )
-from ottla.protocol.internal.group_records import OffsetCommitKey
-from ottla.protocol.internal.stored_offset import read_stored_offset
-from ottla.protocol.primitives import DecodeError
-from ottla.protocol.schema import Message
+from ottla.common.protocol.internal.group_records import OffsetCommitKey
+from ottla.common.protocol.internal.stored_offset import read_stored_offset
+from ottla.common.protocol.primitives import DecodeError
+from ottla.common.protocol.schema import Message
+from ottla.engine import StateBatch, StateRecord
+from ottla.model import NO_LEADER_EPOCH, NO_PRODUCER_ID, ProducerIdentity, TxnMarker
 
 _log = logging.getLogger(__name__)
 

@@ -15,9 +15,9 @@ from ottla.broker.metadata.client_quotas import CLIENT_ID, ENTITY_TYPES, IP, USE
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntityData
-from ottla.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
-from ottla.config.setting import DOUBLE, INT, Setting
-from ottla.config.values import INT32_MAX, INT64_MAX
+from ottla.common.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
+from ottla.common.config.setting import DOUBLE, INT, Setting
+from ottla.common.config.values import INT32_MAX, INT64_MAX
 from ottla.errors import InvalidRequest, KafkaError
 
 _FRACTION: Final = 1e-6

@@ -1,7 +1,7 @@
 """IncrementalAlterConfigs and AlterConfigs for topics, brokers, groups and client metrics.
 
-`ottla.config.alter` computes the new values. This module adds the checks that need metadata and builds the records.
-Each resource succeeds or fails independently.
+`ottla.common.config.alter` computes the new values. This module adds the checks that need metadata and builds the
+records. Each resource succeeds or fails independently.
 """
 
 from collections import Counter
@@ -14,7 +14,7 @@ from ottla.broker.metadata.features import ELIGIBLE_LEADER_REPLICAS
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import ClearElrRecord, MetadataRecord
 from ottla.broker.metadata.topic_names import check_topic_name
-from ottla.config.alter import (
+from ottla.common.config.alter import (
     AlteredResource,
     ConfigChange,
     ConfigOperation,
@@ -23,11 +23,11 @@ from ottla.config.alter import (
     check_values,
     replace_all,
 )
-from ottla.config.broker_changes import MIN_INSYNC_REPLICAS
-from ottla.config.broker_config import BrokerConfig, ConfigError
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.broker_changes import MIN_INSYNC_REPLICAS
+from ottla.common.config.broker_config import BrokerConfig, ConfigError
+from ottla.common.config.resource_type import ResourceType
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError, UnknownTopicOrPartition
-lazy from ottla.security.reconfiguration import check_security_changes
+lazy from ottla.common.security.reconfiguration import check_security_changes
 
 _OPERATIONS: Final = frozenset(ConfigOperation)
 

@@ -26,7 +26,7 @@ from ottla.errors import (
     UnsupportedSaslMechanism,
     UnsupportedVersion,
 )
-lazy from ottla.security.sasl.scram import derive_credential
+lazy from ottla.common.security.sasl.scram import derive_credential
 
 MIN_ITERATIONS: Final = 4096
 MAX_ITERATIONS: Final = 16384

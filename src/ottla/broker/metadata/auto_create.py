@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.clock import Clock
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Clock
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 
 

@@ -8,10 +8,10 @@ from ottla.broker.metadata.create_topics import config_records
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import MetadataRecord
-from ottla.config.mirror_mark import COPYING, PROMOTING, MirrorMark
-from ottla.config.resource_type import ResourceType
-from ottla.config.topic_settings import MIRROR
-from ottla.config.values import ConfigError
+from ottla.common.config.mirror_mark import COPYING, PROMOTING, MirrorMark
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.topic_settings import MIRROR
+from ottla.common.config.values import ConfigError
 from ottla.errors import InvalidConfig, InvalidRequest, InvalidUpdateVersion, UnknownTopicId
 from ottla.model import TopicId
 

@@ -4,8 +4,8 @@ from typing import Final
 
 from ottla.broker.metadata.features import KRAFT_VERSION, SUPPORTED_FEATURES
 from ottla.broker.metadata.quorum import QuorumListener, Voter
-from ottla.protocol.codec import decode, encode
-from ottla.protocol.internal.control_records import (
+from ottla.common.protocol.codec import decode, encode
+from ottla.common.protocol.internal.control_records import (
     Endpoint,
     KRaftVersionFeature,
     KRaftVersionRecord,

@@ -38,14 +38,14 @@ from ottla.broker.metadata.restore_mark import decide_schema_id_gap, read_restor
 from ottla.broker.metadata.state import MetadataState, TopicChanges
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.time_slices import Steps, run_to_completion
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.current_config import CurrentConfig
-from ottla.config.resource_type import ResourceType
-from ottla.config.topic_settings import validate_topic_configs
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.topic_settings import validate_topic_configs
+from ottla.common.protocol.primitives import DecodeError
 from ottla.engine import Ticket
 from ottla.errors import KafkaError
 from ottla.model import METADATA_TOPIC_ID, ZERO_TOPIC_ID, TopicId, TopicPartition, format_uuid
-from ottla.protocol.primitives import DecodeError
 lazy from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration, decide_alter_configs
 lazy from ottla.broker.metadata.assign_directory import decide_assign_directory
 lazy from ottla.broker.metadata.change_mirrors import MirrorChange, decide_mirror_changes
@@ -64,7 +64,7 @@ lazy from ottla.broker.metadata.reassign_partitions import (
     RequestedReassignment,
     decide_reassignments,
 )
-lazy from ottla.config.describe import DescribedSetting, describe_new_topic
+lazy from ottla.common.config.describe import DescribedSetting, describe_new_topic
 
 MANY_PARTITIONS: Final = 128
 """A CreateTopics with more partitions plus topics is split, because creating their directories is slow."""

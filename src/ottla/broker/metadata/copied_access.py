@@ -11,7 +11,7 @@ from ottla.broker.metadata.create_topics import config_records
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.restore_mark import NO_BROKER
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 
 _PREFIX: Final = "ottla.mirror.copied."
 

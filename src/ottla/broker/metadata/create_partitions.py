@@ -12,7 +12,7 @@ from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.placement import Candidates, check_assignment, new_partition, place_replicas
 from ottla.broker.metadata.records import MetadataRecord
 from ottla.broker.mirror_state import refuse_write
-from ottla.config.topic_settings import MIRROR
+from ottla.common.config.topic_settings import MIRROR
 from ottla.errors import (
     InvalidPartitions,
     InvalidReplicaAssignment,

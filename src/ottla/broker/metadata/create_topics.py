@@ -16,9 +16,9 @@ from ottla.broker.metadata.placement import Candidates, check_assignment, new_pa
 from ottla.broker.metadata.records import ClearElrRecord, ConfigRecord, MetadataRecord, TopicRecord
 from ottla.broker.metadata.topic_names import DirectoryNames, check_topic_name
 from ottla.broker.runtime.time_slices import Steps
-from ottla.config.required_groups import check_group_count, stored_form
-from ottla.config.resource_type import ResourceType
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.required_groups import check_group_count, stored_form
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import (
     InvalidConfig,
     InvalidPartitions,

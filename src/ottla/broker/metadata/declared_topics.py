@@ -25,13 +25,13 @@ from ottla.broker.metadata.reassign_partitions import RequestedReassignment, dec
 from ottla.broker.metadata.restore_mark import NO_BROKER
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.declared_topics import DECLARED_TOPICS, DeclaredTopic, parse_declared_topics
-from ottla.config.log_config import LogConfig
-from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
-from ottla.config.resource_type import ResourceType
-from ottla.config.topic_settings import REQUIRED_GROUPS, TOPIC_SETTINGS
-from ottla.config.values import ConfigError, Value
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.declared_topics import DECLARED_TOPICS, DeclaredTopic, parse_declared_topics
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.topic_settings import REQUIRED_GROUPS, TOPIC_SETTINGS
+from ottla.common.config.values import ConfigError, Value
 from ottla.errors import KafkaError, TopicAlreadyExists
 
 _PREFIX: Final = "ottla.declared."

@@ -12,7 +12,7 @@ from ottla.broker.metadata.client_quotas import ClientQuotas
 from ottla.broker.metadata.records import BrokerFeature, DelegationTokenRecord
 from ottla.broker.metadata.scram_users import ScramUsers
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from ottla.model import TopicId
 
 NO_LEADER: Final = -1

@@ -35,11 +35,11 @@ from ottla.broker.metadata.registration import (
 from ottla.broker.metadata.snapshot_timer import SnapshotTimer
 from ottla.broker.metadata.state import MetadataState
 from ottla.broker.runtime.time_slices import Steps
-from ottla.clock import Clock, Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Clock, Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.engine import Shard, StateRecord, StateStore, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import METADATA_TOPIC, TopicId, TopicPartition
 
 _log = logging.getLogger(__name__)

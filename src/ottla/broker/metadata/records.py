@@ -8,8 +8,8 @@ from copy import copy
 from typing import Final
 
 from ottla.broker.metadata import features
-from ottla.protocol.internal.framing import RawRecord, decode_metadata_record, encode_metadata_record
-from ottla.protocol.internal.metadata_records import (
+from ottla.common.protocol.internal.framing import RawRecord, decode_metadata_record, encode_metadata_record
+from ottla.common.protocol.internal.metadata_records import (
     AbortTransactionRecord,
     AccessControlEntryRecord,
     BeginTransactionRecord,
@@ -40,8 +40,8 @@ from ottla.protocol.internal.metadata_records import (
     UserScramCredentialRecord,
     ZkMigrationStateRecord,
 )
-from ottla.protocol.internal.metadata_records import EntityData as QuotaEntityData
-from ottla.protocol.schema import Message as MetadataRecord
+from ottla.common.protocol.internal.metadata_records import EntityData as QuotaEntityData
+from ottla.common.protocol.schema import Message as MetadataRecord
 
 __all__ = [
     "AbortTransactionRecord",

@@ -22,7 +22,7 @@ from ottla.broker.metadata.records import (
     PartitionChangeRecord,
     RegisterBrokerRecord,
 )
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from ottla.model import TopicId
 
 

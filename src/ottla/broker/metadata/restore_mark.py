@@ -11,8 +11,8 @@ from ottla.broker.metadata.create_topics import config_records
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import MetadataRecord
-from ottla.config.resource_type import ResourceType
-from ottla.system.pauses import Pause
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.system.pauses import Pause
 
 NO_BROKER: Final = "-1"
 """The mark is stored as settings of this node id, which no request can change. Kafka and older releases ignore them."""

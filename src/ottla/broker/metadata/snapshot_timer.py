@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from ottla.clock import Clock, Timer, Timers
+from ottla.common.clock import Clock, Timer, Timers
 
 
 class SnapshotTimer:

@@ -60,7 +60,7 @@ from ottla.broker.metadata.records import (
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.scram_users import ScramUsers
 from ottla.broker.metadata.topic_names import collision_key, may_collide
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from ottla.model import TopicId, format_uuid
 
 _EMPTY: Final[Mapping[str, str]] = {}

@@ -7,9 +7,9 @@ Neither can, on Windows, two that differ only in case: they would share their di
 import re
 from typing import Final
 
+from ottla.common.system.system import IS_WINDOWS
 from ottla.errors import InvalidTopicException
 from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
-from ottla.system.system import IS_WINDOWS
 
 INTERNAL_TOPICS: Final = frozenset({OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC})
 

@@ -14,8 +14,8 @@ from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
+from ottla.common.system.system import HAS_KERNEL_AIO, has_free_descriptor
 from ottla.engine import Sync
-from ottla.system.system import HAS_KERNEL_AIO, has_free_descriptor
 
 QUEUE_DEPTH: Final = 256
 """The maximum number of fsyncs in flight."""

@@ -9,7 +9,7 @@ from functools import partial
 
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.broker.runtime.waiting import Promise
-from ottla.clock import Clock, Timers
+from ottla.common.clock import Clock, Timers
 
 _log = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ottla.broker.runtime.interruptions import MIN_INTERRUPTION_SECONDS
-from ottla.clock import Clock, Timer, Timers
+from ottla.common.clock import Clock, Timer, Timers
 
 TOLERATED_LAG_SECONDS: Final = 0.05
 """Lag up to this is ordinary timer jitter."""

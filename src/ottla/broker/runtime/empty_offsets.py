@@ -13,8 +13,8 @@ would be a false alarm. The headers of the batches are enough to find the empty 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from ottla.records.batch import RecordBatch
-from ottla.records.reading import Batches
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.reading import Batches
 
 
 class EmptyOffsets(NamedTuple):

@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from ottla.clock import Clock, Timers
+from ottla.common.clock import Clock, Timers
+from ottla.common.system.system import release_freed_memory
 from ottla.engine import Offload
-from ottla.system.system import release_freed_memory
 
 PEAK_BYTES: Final = 8 * 1024 * 1024
 QUIET_SECONDS: Final = 1.0

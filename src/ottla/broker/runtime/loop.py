@@ -13,9 +13,9 @@ from ottla.broker.runtime.async_fsync import AsyncFsync
 from ottla.broker.runtime.stalls import Stalls, callback_name
 from ottla.broker.runtime.threads import Threads
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
-from ottla.clock import Clock, Timer, Timers
+from ottla.common.clock import Clock, Timer, Timers
+from ottla.common.health.waits import AwaitedWork, OutsideWait, Waits
 from ottla.engine import Sync
-from ottla.health.waits import AwaitedWork, OutsideWait, Waits
 
 SYNCED_BY_THREADS: Final = 64
 """The number of fsyncs run on threads before switching to asynchronous I/O."""

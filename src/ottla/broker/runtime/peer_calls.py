@@ -9,7 +9,7 @@ from ottla.broker.runtime.peers import PartitionRef, Peers, Positions
 from ottla.broker.runtime.share_state import ShareState, StateCall
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
-from ottla.clock import Clock, Timers
+from ottla.common.clock import Clock, Timers
 from ottla.errors import (
     CoordinatorLoadInProgress,
     CoordinatorNotAvailable,

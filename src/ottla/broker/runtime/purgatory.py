@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from typing import Protocol
 
-from ottla.clock import Timer, Timers
+from ottla.common.clock import Timer, Timers
 
 
 class Waiter[K_contra: Hashable](Protocol):

@@ -14,7 +14,7 @@ from typing import Final, Protocol, cast, final
 
 from ottla.broker.runtime.heap import PEAK_BYTES, HeapTrimmer
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
-from ottla.clock import Clock, Timer, Timers
+from ottla.common.clock import Clock, Timer, Timers
 
 EXEMPT_BYTES: Final = 64 * 1024
 """What each connection may use regardless, so that heartbeats and other small requests never wait."""

@@ -21,7 +21,11 @@ from ottla.broker.runtime.interruptions import Interruptions
 from ottla.broker.runtime.lease import Lease
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.broker.runtime.waiting import Promise
-from ottla.clock import Clock, Timer, Timers
+from ottla.common.clock import Clock, Timer, Timers
+from ottla.common.health.health import Health, Problem, ProblemKind
+from ottla.common.health.retries import RETRY_SECONDS, TaskRetries
+from ottla.common.protocol.primitives import DecodeError
+from ottla.common.records.hashing import coordinator_partition
 from ottla.engine import CoordinatorStore, SegmentReplaced, Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import (
     CoordinatorLoadInProgress,
@@ -32,11 +36,7 @@ from ottla.errors import (
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
-from ottla.health.health import Health, Problem, ProblemKind
-from ottla.health.retries import RETRY_SECONDS, TaskRetries
 from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
-from ottla.protocol.primitives import DecodeError
-from ottla.records.hashing import coordinator_partition
 
 _log = logging.getLogger(__name__)
 

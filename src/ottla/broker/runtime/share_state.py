@@ -6,8 +6,8 @@ from enum import Enum
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from ottla.common.records.hashing import share_partition_key
 from ottla.model import TopicId, format_uuid
-from ottla.records.hashing import share_partition_key
 
 UNSET: Final = -1
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final, cast
 
 from ottla.broker.runtime.stalls import Stalls
-from ottla.clock import Clock, Timers
+from ottla.common.clock import Clock, Timers
 
 SLICE_SECONDS: Final = 0.01
 """Long enough that yielding costs little, and too short for clients to notice."""

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
-from ottla.clock import Timers
+from ottla.common.clock import Timers
 from ottla.engine import Pending, Ticket
 
 TASKS_PER_STEP: Final = 32

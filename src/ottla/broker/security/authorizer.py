@@ -16,7 +16,7 @@ from ottla.acls import (
     parse_super_users,
 )
 from ottla.broker.metadata.acls import AccessRules
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.errors import TopicAuthorizationFailed
 
 MAX_CACHED: Final = 65_536

@@ -13,11 +13,11 @@ from ottla.broker.metadata.records import MetadataRecord
 from ottla.broker.metadata.scram_users import ScramMechanism
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.delegation_tokens import DelegationTokens
-from ottla.clock import Clock
-from ottla.config.initial_users import EXPECTED_ENTRIES, INITIAL_USERS, has_only_entries, scram_entries
-from ottla.config.values import ConfigError
-from ottla.security.sasl.exchange import Identity
-from ottla.security.sasl.scram import HASHES, MIN_ITERATIONS, RANDOM_BYTES, ScramVerifier, salt_password
+from ottla.common.clock import Clock
+from ottla.common.config.initial_users import EXPECTED_ENTRIES, INITIAL_USERS, has_only_entries, scram_entries
+from ottla.common.config.values import ConfigError
+from ottla.common.security.sasl.exchange import Identity
+from ottla.common.security.sasl.scram import HASHES, MIN_ITERATIONS, RANDOM_BYTES, ScramVerifier, salt_password
 
 _log = logging.getLogger(__name__)
 

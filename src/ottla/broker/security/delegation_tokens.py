@@ -11,8 +11,9 @@ from ottla.broker.metadata.decision import Committed, Decision
 from ottla.broker.metadata.features import METADATA_VERSION
 from ottla.broker.metadata.records import DelegationTokenRecord, RemoveDelegationTokenRecord
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
-from ottla.clock import Clock, Timers
-from ottla.config.values import INT64_MAX
+from ottla.common.clock import Clock, Timers
+from ottla.common.config.values import INT64_MAX
+from ottla.common.system.random_ids import random_uuid
 from ottla.errors import (
     DelegationTokenAuthDisabled,
     DelegationTokenExpired,
@@ -22,7 +23,6 @@ from ottla.errors import (
     UnsupportedVersion,
 )
 from ottla.model import format_uuid
-from ottla.system.random_ids import random_uuid
 
 TOKENS_METADATA_VERSION: Final = 14
 MAX_PRINCIPAL_BYTES: Final = 32_767

@@ -9,9 +9,9 @@ from math import ceil
 from typing import Final
 
 from ottla.broker.metadata.client_quotas import ClientQuotas
-from ottla.clock import Clock
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.values import INT32_MAX
+from ottla.common.clock import Clock
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.values import INT32_MAX
 
 PRODUCE: Final = "producer_byte_rate"
 FETCH: Final = "consumer_byte_rate"

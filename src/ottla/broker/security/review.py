@@ -12,13 +12,13 @@ from ottla.acls import EVERYONE, Resource, parse_super_users
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.scram_users import ScramMechanism
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.broker_settings import broker_setting, is_security_setting
-from ottla.config.effects import ignored_settings
-from ottla.config.listeners import SECURITY_PROTOCOLS
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.broker_settings import broker_setting, is_security_setting
+from ottla.common.config.effects import ignored_settings
+from ottla.common.config.listeners import SECURITY_PROTOCOLS
+from ottla.common.system.system import IS_WINDOWS
 from ottla.model import METADATA_TOPIC
-from ottla.system.system import IS_WINDOWS
-lazy from ottla.security.acl_checks import principal_problem
+lazy from ottla.common.security.acl_checks import principal_problem
 
 _ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 _STATIC_ONLY: Final = ("listeners", "listener.security.protocol.map", "principal.builder.class")

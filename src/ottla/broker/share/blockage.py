@@ -11,7 +11,7 @@ from ottla.broker.runtime.deadlines import Deadline
 from ottla.broker.runtime.share_state import ACQUIRED, ARCHIVING
 from ottla.broker.share.window import OffsetSpan, Window
 from ottla.broker.view import BrokerView
-from ottla.health.health import Problem, ProblemKind
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.model import NO_OFFSET, TopicPartition
 
 REPORT_AFTER_SECONDS: Final = 30

@@ -24,13 +24,13 @@ from ottla.broker.share.settings import Rules
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Window
 from ottla.broker.view import BrokerView
-from ottla.config.group_settings import DEAD_LETTER_TOPIC
+from ottla.common.config.group_settings import DEAD_LETTER_TOPIC
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.reading import PIECE_BYTES, RecordReader
+from ottla.common.records.record import Headers, Record
 from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, NotLeaderOrFollower, OffsetOutOfRange
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import IsolationLevel
-from ottla.records.builder import BatchBuilder
-from ottla.records.reading import PIECE_BYTES, RecordReader
-from ottla.records.record import Headers, Record
 
 _log = logging.getLogger(__name__)
 

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Final
 
 from ottla.broker.runtime.share_state import ARCHIVING, StateRun
-from ottla.clock import Clock, Timer, Timers
-from ottla.config.group_settings import DEAD_LETTER_TOPIC
+from ottla.common.clock import Clock, Timer, Timers
+from ottla.common.config.group_settings import DEAD_LETTER_TOPIC
 from ottla.model import TopicPartition
 
 INTERVAL_SECONDS: Final = 60.0

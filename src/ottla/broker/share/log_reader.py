@@ -6,12 +6,12 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from ottla.broker.partition import Partition, PartitionRead, take_bytes
+from ottla.common.health.waits import AwaitedWork
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.reading import Aborted, Batches, split_readable
 from ottla.engine import AbortedTransaction, Offload, Pending, Ticket
 from ottla.errors import CorruptMessage
-from ottla.health.waits import AwaitedWork
 from ottla.model import IsolationLevel
-from ottla.records.batch import RecordBatch
-from ottla.records.reading import Aborted, Batches, split_readable
 
 FIRST_READ_BYTES: Final = 16 * 1024
 MAX_CHUNK_BYTES: Final = 4 << 20

@@ -19,6 +19,7 @@ from ottla.broker.share.share_partition import SharePartition
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Acknowledgement
 from ottla.broker.view import BrokerView
+from ottla.common.records.excerpts import Excerpts
 from ottla.errors import (
     InvalidShareSessionEpoch,
     KafkaError,
@@ -28,7 +29,6 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import TopicId
-from ottla.records.excerpts import Excerpts
 
 OPEN_EPOCH: Final = 0
 CLOSE_EPOCH: Final = -1

@@ -5,8 +5,8 @@ from typing import Final, NamedTuple
 
 from ottla.broker.groups.group_settings import SHARE_VERSION, LiveGroupSettings
 from ottla.broker.metadata.image import MetadataView
-from ottla.config.group_settings import DEAD_LETTER_TOPIC
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.group_settings import DEAD_LETTER_TOPIC
+from ottla.common.config.resource_type import ResourceType
 from ottla.model import IsolationLevel
 
 DEAD_LETTER_LEVEL: Final = 2

@@ -12,18 +12,18 @@ from ottla.broker.runtime.peers import PartitionRef
 from ottla.broker.runtime.shards import ShardLog
 from ottla.broker.runtime.share_state import UNSET, ShareKey, ShareState, StateRun, merge_runs
 from ottla.broker.runtime.time_slices import Steps
-from ottla.clock import Clock
-from ottla.config.current_config import CurrentConfig
-from ottla.engine import Shard, StateBatch, StateRecord
-from ottla.model import TopicId
-from ottla.protocol.internal import share_state_records as stored
-from ottla.protocol.internal.framing import (
+from ottla.common.clock import Clock
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.protocol.internal import share_state_records as stored
+from ottla.common.protocol.internal.framing import (
     RawCoordinatorRecord,
     decode_share_record,
     encode_coordinator_key,
     encode_versioned,
 )
-from ottla.protocol.primitives import DecodeError
+from ottla.common.protocol.primitives import DecodeError
+from ottla.engine import Shard, StateBatch, StateRecord
+from ottla.model import TopicId
 
 
 class ShareServices(NamedTuple):

@@ -17,8 +17,8 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.peers import PEER_TIMEOUT_MS, AddPartitions, PartitionErrors, Peers
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
-from ottla.clock import Clock, Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Clock, Timers
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.errors import (
     ConcurrentTransactions,
     CoordinatorNotAvailable,

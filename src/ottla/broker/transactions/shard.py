@@ -28,8 +28,9 @@ from ottla.broker.transactions.state import (
     tombstone,
 )
 from ottla.broker.transactions.transitions import Context, ProducerIdNeeded
-from ottla.clock import Clock
-from ottla.config.current_config import CurrentConfig
+from ottla.common.clock import Clock
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.protocol.primitives import DecodeError
 from ottla.engine import StateBatch
 from ottla.errors import (
     CoordinatorNotAvailable,
@@ -37,7 +38,6 @@ from ottla.errors import (
     KafkaError,
     KafkaStorageError,
 )
-from ottla.protocol.primitives import DecodeError
 
 _log = logging.getLogger(__name__)
 

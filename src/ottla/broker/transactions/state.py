@@ -3,6 +3,14 @@
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from ottla.common.protocol.internal.framing import (
+    RawCoordinatorRecord,
+    decode_transaction_record,
+    encode_coordinator_key,
+    encode_versioned,
+)
+from ottla.common.protocol.internal.transaction_records import PartitionsSchema, TransactionLogKey, TransactionLogValue
+from ottla.common.protocol.primitives import DecodeError
 from ottla.engine import StateRecord
 from ottla.model import (
     EPOCH_BUMP_VERSION,
@@ -12,14 +20,6 @@ from ottla.model import (
     ProducerIdentity,
     TopicPartition,
 )
-from ottla.protocol.internal.framing import (
-    RawCoordinatorRecord,
-    decode_transaction_record,
-    encode_coordinator_key,
-    encode_versioned,
-)
-from ottla.protocol.internal.transaction_records import PartitionsSchema, TransactionLogKey, TransactionLogValue
-from ottla.protocol.primitives import DecodeError
 
 LAST_EPOCH: Final = 2**15 - 2
 """The highest epoch given to a producer. The one above it is reserved for the marker that fences it."""

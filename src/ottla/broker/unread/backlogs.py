@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from ottla.broker.partition import Partition
 from ottla.broker.topics import Topics
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.health.health import Health, Problem, ProblemKind
 from ottla.errors import KafkaError
-from ottla.health.health import Health, Problem, ProblemKind
 
 _log = logging.getLogger(__name__)
 

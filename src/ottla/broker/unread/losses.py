@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ottla.broker.runtime.empty_offsets import EmptyOffsets
-from ottla.clock import Clock
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.clock import Clock
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
 
 OFFSET_EXPIRY: Final = "offsets.retention.minutes"
 TRIM: Final = "DeleteRecords"

@@ -14,8 +14,8 @@ from typing import Final
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
 from ottla.broker.view import BrokerView
-from ottla.config.required_groups import parse_groups
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.required_groups import parse_groups
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 

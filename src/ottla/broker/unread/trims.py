@@ -15,7 +15,7 @@ from typing import Final
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
 from ottla.broker.unread.losses import TRIM, Losses
-from ottla.clock import Timers
+from ottla.common.clock import Timers
 from ottla.engine import DeletionReview, FixedDeletion, RetentionGuard
 from ottla.model import TopicPartition
 

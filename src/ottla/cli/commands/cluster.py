@@ -6,8 +6,8 @@ from ottla.cli.commands.cluster_tools import TOOLS
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import DONE, print_json, print_line, print_table, run
 from ottla.client.admin.admin import Admin, ClusterDescription
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.api_versions import ApiVersionsResponse
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.messages.api_versions import ApiVersionsResponse
 
 
 @click.group(

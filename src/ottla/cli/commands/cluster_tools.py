@@ -32,7 +32,7 @@ lazy from ottla.cluster.tools.importer import import_cluster
 lazy from ottla.cluster.tools.migration import Migrated
 lazy from ottla.cluster.tools.salvage import Loss
 lazy from ottla.cluster.tools.store_move import Moved
-lazy from ottla.config.broker_config import BrokerConfig
+lazy from ottla.common.config.broker_config import BrokerConfig
 lazy from ottla.engines.stopped_broker import open_stopped_broker
 lazy from ottla.storage.logdir.directory import META_PROPERTIES
 

@@ -43,8 +43,8 @@ from ottla.cli.common.output import (
 )
 from ottla.cli.common.process import drop_output
 from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornTail, WrongOffset, check_log, read_log
+from ottla.common.inputs.doubts import doubt
 from ottla.errors import UnknownTopicOrPartition
-from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition
 lazy from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 lazy from ottla.cli.commands.produce.sending import TopicSender

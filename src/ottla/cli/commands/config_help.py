@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from ottla.config.documentation import SECTIONS, facts, sentence
+from ottla.common.config.documentation import SECTIONS, facts, sentence
 
 
 class SettingHelp(NamedTuple):

@@ -31,24 +31,24 @@ from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings
-from ottla.clock import SystemClock
-from ottla.config.effects import (
+from ottla.common.clock import SystemClock
+from ottla.common.config.effects import (
     is_known_setting,
     is_meant_for_ottla,
     misplaced_setting,
     near_miss,
     unknown_setting,
 )
-from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
+from ottla.common.config.size_cap import CLUSTER_CAP, SINGLE_CAP
+from ottla.common.inputs.doubts import Refusal, doubt
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import Refusal, doubt
 lazy from ottla.cli.commands.config_help import explained
 lazy from ottla.client.admin.rules import (
     check_topic_settings,
     collect_settings,
 )
 lazy from ottla.client.admin.setting_changes import check_change
-lazy from ottla.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER
+lazy from ottla.common.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER
 
 ALL_BROKERS: Final = "default"
 """The resource name for cluster-wide broker defaults."""

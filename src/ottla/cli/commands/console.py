@@ -18,8 +18,8 @@ from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run, warn
 from ottla.client.config.property_rules import CLIENT_CERTIFICATES, LOGINS, REGISTRY_PREFIX
 from ottla.client.security.sasl import SaslPlain
+from ottla.common.schemas.extra import MissingExtra, require_extra
 from ottla.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
-from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.web.listening import CannotListen, listen, url_of
 from ottla.web.logins import MECHANISMS
 lazy from ottla.console.app import Console

@@ -25,10 +25,10 @@ from ottla.cli.common.output import (
     warn,
 )
 from ottla.cli.common.pipes import read_fully
+from ottla.common.records.batch import BATCH_LENGTH_AT, LOG_OVERHEAD_BYTES, RecordBatch
+from ottla.common.records.reading import NO_LIMIT, Aborted, Damage, ReadProblem, RecordReader, split_readable
+from ottla.common.records.record import Record
 from ottla.errors import CorruptMessage
-from ottla.records.batch import BATCH_LENGTH_AT, LOG_OVERHEAD_BYTES, RecordBatch
-from ottla.records.reading import NO_LIMIT, Aborted, Damage, ReadProblem, RecordReader, split_readable
-from ottla.records.record import Record
 
 MAX_BATCH_BYTES: Final = 128 * 1024 * 1024
 _SKIP_BYTES: Final = 1024 * 1024

@@ -9,10 +9,10 @@ import click
 
 from ottla.cli.common.options import examples
 from ottla.cli.common.output import print_json, print_line
-from ottla.protocol.internal.framing import RawCoordinatorRecord, RawRecord, decode_metadata_record
-from ottla.protocol.internal.readable import COORDINATOR_TOPICS, CoordinatorDecoder, to_plain, type_name
-from ottla.protocol.primitives import DecodeError
-from ottla.records.record import Record
+from ottla.common.protocol.internal.framing import RawCoordinatorRecord, RawRecord, decode_metadata_record
+from ottla.common.protocol.internal.readable import COORDINATOR_TOPICS, CoordinatorDecoder, to_plain, type_name
+from ottla.common.protocol.primitives import DecodeError
+from ottla.common.records.record import Record
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.tools.dump import NothingToShow, RecordReader, Row, dump_file, plain_record
 

@@ -19,10 +19,10 @@ from ottla.cli.common.output import Refused, count_text, failed_rows, print_json
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
+from ottla.common.inputs.doubts import doubt
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
-from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition
-from ottla.protocol.apis import ApiKey
 lazy from ottla.acls import Operation
 lazy from ottla.cli.common.dry_runs import end_dry_run, group_denial, require_api, topic_denials
 lazy from ottla.client.admin.impact import Impact, impact_of_forgetting

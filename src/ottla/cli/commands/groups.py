@@ -39,11 +39,11 @@ from ottla.client.admin.unread import (
     measure_all_groups,
     measure_in_detail,
 )
-from ottla.clock import SystemClock
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.clock import SystemClock
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.health.lag import sum_lags
+from ottla.common.inputs.wording import some
 from ottla.errors import GroupIdNotFound, KafkaError, LeaderNotAvailable
-from ottla.health.lag import sum_lags
-from ottla.inputs.wording import some
 from ottla.model import TopicPartition
 lazy from ottla.client.admin.impact import impact_of_deleting
 

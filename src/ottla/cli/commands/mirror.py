@@ -26,9 +26,9 @@ from ottla.cli.common.output import (
     warn,
 )
 from ottla.cli.common.progress import Progress, progress_bar
-from ottla.config.mirror_mark import COPYING
+from ottla.common.config.mirror_mark import COPYING
+from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError
-from ottla.inputs.wording import some
 from ottla.mirror.comparison import describe
 from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable
 from ottla.mirror.promotion import QUIET_SECONDS, Incomplete, Promoted, Promotion

@@ -13,8 +13,8 @@ from ottla.client.config.profiles import read_profile
 from ottla.client.config.properties import ClientProperties
 from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.network.connection_settings import ConnectionSettings
-from ottla.config.properties import read_properties, syntax_warnings
-from ottla.config.values import ConfigError
+from ottla.common.config.properties import read_properties, syntax_warnings
+from ottla.common.config.values import ConfigError
 from ottla.mirror.model import ACLS, GROUPS, QUOTAS, Selection
 from ottla.mirror.side import Side
 

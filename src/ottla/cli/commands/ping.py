@@ -26,10 +26,10 @@ from ottla.client.network.metadata import parse_bootstrap
 from ottla.client.network.negotiation import ExpectedBroker
 from ottla.client.network.pool import USE_BOOTSTRAP_ADVICE
 from ottla.client.network.sasl_hint import call_with_sasl_hint
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.common.system.addresses import format_address
 from ottla.errors import KafkaError
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from ottla.system.addresses import format_address
 
 
 @click.command(epilog=examples("ottla ping", "ottla ping --count 100 --json"))

@@ -12,10 +12,10 @@ from ottla.cli.common.options import bootstrap_option, cluster_settings, example
 from ottla.cli.common.output import DONE, print_json, print_table, report_changes, run, say
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity
-from ottla.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
+from ottla.common.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
+from ottla.common.inputs.doubts import doubt
+from ottla.common.security.acl_checks import user_problem
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import doubt
-from ottla.security.acl_checks import user_problem
 
 _ENTITY_TYPES: Final = {"user": "user", "client_id": "client id", "ip": "IP address"}
 

@@ -2,7 +2,7 @@
 
 The probe validates a topic without creating it, acquires a producer id and lists groups. It also checks that every
 partition has a leader, that the cluster is large enough for its replication factors, and that no broker reports an
-outage (`ottla.health.health`).
+outage (`ottla.common.health.health`).
 """
 
 import asyncio
@@ -22,21 +22,21 @@ from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import BrokerAddress
-from ottla.config.replication import OFFSETS_FACTOR, REPLICATION_FACTORS, replication_problems
+from ottla.common.config.replication import OFFSETS_FACTOR, REPLICATION_FACTORS, replication_problems
+from ottla.common.health.health import OUTAGES_ENTRY
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from ottla.common.protocol.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResponse,
+)
 from ottla.errors import (
     BrokerNotAvailable,
     InvalidReplicationFactor,
     KafkaError,
     LeaderNotAvailable,
     UnsupportedVersion,
-)
-from ottla.health.health import OUTAGES_ENTRY
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-from ottla.protocol.messages.describe_configs import (
-    DescribeConfigsRequest,
-    DescribeConfigsResource,
-    DescribeConfigsResponse,
 )
 
 FENCED_BROKERS_VERSION: Final = 2

@@ -15,8 +15,8 @@ from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run
 from ottla.client.admin.admin import Admin
+from ottla.common.schemas.extra import MissingExtra, require_extra
 from ottla.errors import KafkaError
-from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.web.listening import CannotListen, listen, url_of
 from ottla.web.logins import MECHANISMS, LoginListener
 lazy from ottla.registry.app import CLIENT_DEFAULTS, Registry

@@ -11,9 +11,9 @@ from ottla.cli.common.schema_registry import registry_url
 from ottla.client.admin.admin import Admin
 from ottla.client.registry.client import RegistryClient, unless_missing
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.common.inputs.doubts import doubt
+from ottla.common.protocol.primitives import EncodeError
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import doubt
-from ottla.protocol.primitives import EncodeError
 
 LOOKUP_SECONDS: Final = 2.0
 _SUFFIXES: Final = ("-value", "-key")

@@ -3,12 +3,12 @@
 from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.model import Schema
-from ottla.inputs.doubts import doubt
-from ottla.inputs.mistakes import Mistake
-from ottla.inputs.wording import some
-from ottla.schemas.compatibility import Level
-from ottla.schemas.model import InvalidSchema, SchemaType
-lazy from ottla.schemas.avro.units import changed_units
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.inputs.wording import some
+from ottla.common.schemas.compatibility import Level
+from ottla.common.schemas.model import InvalidSchema, SchemaType
+lazy from ottla.common.schemas.avro.units import changed_units
 
 
 async def check_units(registry: RegistryClient, subject: str, schema: Schema, version: int | str = LATEST) -> None:

@@ -33,10 +33,10 @@ from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.diff import diff_lines, readable_text
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, Verdict
-from ottla.config.values import INT32_MAX
-from ottla.inputs.doubts import doubt_unless_forced
-from ottla.schemas.compatibility import Level
-from ottla.schemas.model import InvalidSchema
+from ottla.common.config.values import INT32_MAX
+from ottla.common.inputs.doubts import doubt_unless_forced
+from ottla.common.schemas.compatibility import Level
+from ottla.common.schemas.model import InvalidSchema
 
 CONCURRENT_REQUESTS: Final = 16
 _COLORS: Final = {"+": "green", "-": "red", "@": "cyan"}

@@ -7,7 +7,7 @@ import click
 
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import print_json, print_line, say
-lazy from ottla.security.development import create_setup
+lazy from ottla.common.security.development import create_setup
 
 
 @click.group()

@@ -12,6 +12,7 @@ import click
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import UNKNOWN, count_text, print_json, print_line, print_table, say, say_error
 from ottla.cli.common.progress import transfer_progress
+from ottla.common.system.file_modes import closed_to_others
 from ottla.errors import KafkaStorageError
 from ottla.storage.backup.files import BackupError
 from ottla.storage.backup.manifest import find_manifest
@@ -23,7 +24,6 @@ from ottla.storage.tools.dump import Row
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.inspection import describe_directory, partition_directories
 from ottla.storage.tools.ownership import give_to_owner, keeping_owner
-from ottla.system.file_modes import closed_to_others
 lazy from ottla.engines.storage_tools import Repair, take_survey
 lazy from ottla.storage.from_backup.repair import Backup, RepairFromBackup
 lazy from ottla.storage.tools.survey import Survey

@@ -16,9 +16,9 @@ from ottla.cli.common.output import Refused, failed_rows, print_json, print_tabl
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.network.metadata import TopicInfo
+from ottla.common.protocol.apis import ApiKey
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.protocol.apis import ApiKey
 lazy from ottla.acls import Operation
 lazy from ottla.cli.common.dry_runs import end_dry_run, require_api, topic_denials
 lazy from ottla.client.admin.impact import Impact, impact_of_trim

@@ -37,10 +37,10 @@ from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTop
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
-from ottla.clock import SystemClock
+from ottla.common.clock import SystemClock
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
-from ottla.inputs.doubts import doubt
-from ottla.inputs.wording import some
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
 lazy from ottla.cli.commands.configs import check_are_set
 lazy from ottla.cli.common.blockages import find_blockages, warn_of_blockages

@@ -7,7 +7,7 @@ from ottla.cli.common.output import warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.health import ClusterHealth, read_health
 from ottla.client.admin.lag_causes import describe_blockage
-from ottla.health.report import ReportedProblem
+from ottla.common.health.report import ReportedProblem
 
 HEALTH_SECONDS: Final = 5.0
 

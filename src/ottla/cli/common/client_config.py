@@ -17,9 +17,9 @@ from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.config.properties import ClientProperties, canonical_name
 from ottla.client.network.metadata import parse_bootstrap
-from ottla.config.properties import read_properties, syntax_warnings
-from ottla.config.values import ConfigError
-from ottla.inputs.doubts import Refusal
+from ottla.common.config.properties import read_properties, syntax_warnings
+from ottla.common.config.values import ConfigError
+from ottla.common.inputs.doubts import Refusal
 lazy from ottla.client.config.misspellings import meant_property
 lazy from ottla.client.config.profiles import read_profile
 lazy from ottla.client.config.property_rules import CLIENT_CERTIFICATES

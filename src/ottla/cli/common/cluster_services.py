@@ -16,12 +16,12 @@ lazy from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
 lazy from ottla.cluster.errors import ClusterError, ServiceError
 lazy from ottla.cluster.services import Services, open_services
 lazy from ottla.cluster.store_owner import rule_out_former_primary, rule_out_stale_promotion
-lazy from ottla.config.broker_config import parse_overrides
-lazy from ottla.config.environment import environment_properties
-lazy from ottla.config.properties import read_properties
-lazy from ottla.config.providers import resolve_placeholders
+lazy from ottla.common.config.broker_config import parse_overrides
+lazy from ottla.common.config.environment import environment_properties
+lazy from ottla.common.config.properties import read_properties
+lazy from ottla.common.config.providers import resolve_placeholders
+lazy from ottla.common.system.extras import install_advice
 lazy from ottla.engines.base import StartError
-lazy from ottla.system.extras import install_advice
 
 DATABASE: Final = "ottla.cluster.database"
 STORE: Final = "ottla.cluster.store"

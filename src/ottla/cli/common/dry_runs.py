@@ -7,12 +7,12 @@ from ottla.acls import Operation
 from ottla.cli.common.output import say
 from ottla.client.admin.admin import Admin
 from ottla.client.group.coordinator import CoordinatorLink
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from ottla.common.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from ottla.common.protocol.primitives import EncodeError
 from ottla.errors import ClusterAuthorizationFailed, GroupAuthorizationFailed, KafkaError, TopicAuthorizationFailed
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from ottla.protocol.primitives import EncodeError
 lazy from ottla.client.admin.impact import Impact
 
 

@@ -15,9 +15,9 @@ from typing import Final
 
 from ottla.cli.common.escaping import escape, escape_bytes, escape_json, needs_json_escapes
 from ottla.cli.common.options import format_time
-from ottla.inputs.json_lines import Explained, json_lines
+from ottla.common.inputs.json_lines import Explained, json_lines
+from ottla.common.records.record import Headers, Record
 from ottla.model import TopicPartition
-from ottla.records.record import Headers, Record
 
 type Writer = Callable[[TopicPartition, Sequence[Record]], list[bytes]]
 """Formats records of one partition, returning the output of each record."""

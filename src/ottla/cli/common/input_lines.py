@@ -12,10 +12,10 @@ from typing import BinaryIO, Final
 from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused, warn
 from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.system.system import IS_WINDOWS
 from ottla.errors import MessageTooLarge
-from ottla.inputs.doubts import doubt
-from ottla.inputs.mistakes import Mistake
-from ottla.system.system import IS_WINDOWS
 
 CHUNK_BYTES: Final = 256 * 1024
 START_SECONDS: Final = 1.0

@@ -9,13 +9,13 @@ import click
 from ottla.cli.common.options import ProtoOptions
 from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_registry import read_schema
-from ottla.schemas.extra import MissingExtra, require_extra
-from ottla.schemas.limits import MAX_REFERENCE_DEPTH
-from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType, Source
-from ottla.schemas.parsing import parse
-lazy from ottla.schemas.protobuf.built_in import built_in_texts
-lazy from ottla.schemas.protobuf.outline import outline
-lazy from ottla.schemas.protobuf.schema import ProtobufSchema
+from ottla.common.schemas.extra import MissingExtra, require_extra
+from ottla.common.schemas.limits import MAX_REFERENCE_DEPTH
+from ottla.common.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType, Source
+from ottla.common.schemas.parsing import parse
+lazy from ottla.common.schemas.protobuf.built_in import built_in_texts
+lazy from ottla.common.schemas.protobuf.outline import outline
+lazy from ottla.common.schemas.protobuf.schema import ProtobufSchema
 
 
 class LocalMessage:

@@ -2,7 +2,7 @@
 
 from ottla.client.consumer.consumer import Consumer, core_of
 from ottla.client.consumer.open_transactions import Offsets, describe_blocked, wait_for_transactions, written_ends
-from ottla.inputs.doubts import doubt
+from ottla.common.inputs.doubts import doubt
 
 
 async def lasting_transactions(consumer: Consumer, until_ms: int | None = None) -> Offsets:

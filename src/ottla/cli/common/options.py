@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple, cast
 
 import click
 
-from ottla.clock import SystemClock
-from ottla.config.redaction import without_value
-from ottla.inputs import times
-from ottla.inputs.doubts import Doubt, Doubts, Refusal, doubt, one_value_each
-from ottla.inputs.mistakes import Mistake
+from ottla.common.clock import SystemClock
+from ottla.common.config.redaction import without_value
+from ottla.common.inputs import times
+from ottla.common.inputs.doubts import Doubt, Doubts, Refusal, doubt, one_value_each
+from ottla.common.inputs.mistakes import Mistake
 lazy from ottla.cli.common.client_config import client_logging, client_properties, load_properties
 lazy from ottla.cli.common.output import warn
 lazy from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
@@ -22,7 +22,7 @@ lazy from ottla.client.network.connection_settings import ConnectionSettings
 lazy from ottla.client.network.metadata import parse_bootstrap
 lazy from ottla.client.producer.producer import ProducerSettings
 lazy from ottla.client.requests.positions import InvalidPosition, Position, Use, parse_position
-lazy from ottla.config.values import ConfigError
+lazy from ottla.common.config.values import ConfigError
 
 DEFAULT_BOOTSTRAP: Final = "localhost:9092"
 DEFAULT_REGISTRY: Final = "localhost:8081"

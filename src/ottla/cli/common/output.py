@@ -20,13 +20,13 @@ from ottla.cli.common.escaping import escape, escape_bytes, escape_json
 from ottla.cli.common.process import drop_output
 from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
-from ottla.config.redaction import hide_private_keys
+from ottla.common.config.redaction import hide_private_keys
+from ottla.common.inputs import wording
+from ottla.common.inputs.doubts import Doubt, Refusal
+from ottla.common.system.system import new_event_loop
 from ottla.errors import KafkaError
-from ottla.inputs import wording
-from ottla.inputs.doubts import Doubt, Refusal
-from ottla.system.system import new_event_loop
-lazy from ottla.config.values import ConfigError
-lazy from ottla.protocol.primitives import EncodeError
+lazy from ottla.common.config.values import ConfigError
+lazy from ottla.common.protocol.primitives import EncodeError
 
 DONE: Final = 0
 FAILED: Final = 1

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable
 from typing import BinaryIO, Final
 
-from ottla.system.system import cancel_io
+from ottla.common.system.system import cancel_io
 
 _INLINE_SECONDS: Final = 0.002
 """A busy peer is ready within this time, which saves the switch to a thread."""

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from threading import Condition, Thread
 from typing import Final, TextIO
 
-from ottla.health.waits import Waits
+from ottla.common.health.waits import Waits
 
 MAX_QUEUED_BYTES: Final = 1024 * 1024
 BATCH_BYTES: Final = 16 * 1024

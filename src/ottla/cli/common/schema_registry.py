@@ -19,10 +19,10 @@ from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.model import Schema
 from ottla.client.registry.settings import RegistrySettings
-from ottla.schemas.extra import MissingExtra
-from ottla.schemas.json_text import load
-from ottla.schemas.limits import MAX_SCHEMA_BYTES
-from ottla.schemas.model import InvalidSchema, InvalidValue, Reference, SchemaType
+from ottla.common.schemas.extra import MissingExtra
+from ottla.common.schemas.json_text import load
+from ottla.common.schemas.limits import MAX_SCHEMA_BYTES
+from ottla.common.schemas.model import InvalidSchema, InvalidValue, Reference, SchemaType
 lazy from ottla.client.registry.serializers import RegistrySerializer
 
 _SETTINGS: Final = RegistrySettings(request_timeout_ms=10_000, max_retries=1)

@@ -10,7 +10,7 @@ lazy import pyarrow as pa
 from ottla.cli.common.output import Refused, warn
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.common.tables import require_tables, table_errors
-from ottla.system.whole_files import replacing
+from ottla.common.system.whole_files import replacing
 lazy from ottla.cli.common.rows import report_guarded
 lazy from ottla.search.spreadsheets import FormulaGuard
 lazy from ottla.tables.csv_text import csv_bytes, csv_header, csv_lines

@@ -21,16 +21,16 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import Refused, Unreachable, no_topic
 from ottla.client.requests.positions import READ_FROM, READ_UNTIL
+from ottla.common.schemas.numerals import DECIMAL_MARKS
 from ottla.errors import UnknownTopicOrPartition
-from ottla.schemas.numerals import DECIMAL_MARKS
 lazy from ottla.cli.common.client_config import client_properties
 lazy from ottla.cli.common.local_proto import load_messages
 lazy from ottla.cli.common.schema_registry import registry_client, registry_outage
 lazy from ottla.client.registry.client import RegistryClient
 lazy from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 lazy from ottla.client.sync import Admin
-lazy from ottla.schemas.extra import MissingExtra
-lazy from ottla.schemas.model import InvalidSchema
+lazy from ottla.common.schemas.extra import MissingExtra
+lazy from ottla.common.schemas.model import InvalidSchema
 lazy from ottla.tables.choosing import parse_type
 lazy from ottla.tables.errors import RecordMismatch, TableError, Unfit, UnknownPolicy
 lazy from ottla.tables.extra import require_extra

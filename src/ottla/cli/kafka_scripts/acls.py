@@ -7,7 +7,7 @@ from ottla.acls import CLUSTER_NAME, WILDCARD, Acl, Operation, Pattern, Permissi
 from ottla.cli.common.output import DONE, print_line, run
 from ottla.cli.kafka_scripts.connection import CONNECTION_OPTIONS, connected
 from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options, UnknownOption, Unsupported
-from ottla.security.acl_checks import operation_problem
+from ottla.common.security.acl_checks import operation_problem
 
 _RESOURCE_OPTIONS: Final = {
     "topic": Resource.TOPIC,

@@ -8,8 +8,8 @@ from ottla.cli.common.output import DONE, print_line, run
 from ottla.cli.kafka_scripts.connection import CONNECTION_OPTIONS, connected
 from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options, UnknownOption, Unsupported
 from ottla.client.admin.users import ScramMechanism
-from ottla.config.unexpanded import check_expanded
-from ottla.security.sasl.scram import MIN_ITERATIONS
+from ottla.common.config.unexpanded import check_expanded
+from ottla.common.security.sasl.scram import MIN_ITERATIONS
 
 _WITH_VALUE: Final = (*CONNECTION_OPTIONS, "entity-type", "entity-name", "user", "add-config")
 _INSTEAD: Final = "configs, ottla users or ottla quotas"

@@ -16,9 +16,9 @@ from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection_settings import ConnectionSettings
-from ottla.config.properties import read_properties
+from ottla.common.config.properties import read_properties
+from ottla.common.inputs.doubts import Doubts
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import Doubts
 
 CONNECTION_OPTIONS: Final = ("bootstrap-server", "command-config")
 API_TIMEOUT_MS: Final = 60_000

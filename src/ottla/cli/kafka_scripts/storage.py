@@ -16,12 +16,12 @@ from ottla.cli.serve.settings.files import Files
 from ottla.cli.serve.settings.format_request import FILE_NAME, FormatRequest, read_format_request, write_format_request
 from ottla.cli.serve.settings.sources import configured_properties
 from ottla.cli.serve.settings.volumes import choose_log_dir, first_log_dir, outlasts_container, read_mount_points
-from ottla.config.initial_users import EXPECTED_ENTRIES, has_only_entries
-from ottla.config.properties import read_properties
+from ottla.common.config.initial_users import EXPECTED_ENTRIES, has_only_entries
+from ottla.common.config.properties import read_properties
+from ottla.common.system.file_modes import closed_to_others
+from ottla.common.system.random_ids import random_uuid
 from ottla.model import format_uuid
 from ottla.storage.tools.ownership import give_to_owner
-from ottla.system.file_modes import closed_to_others
-from ottla.system.random_ids import random_uuid
 
 _WITH_VALUE: Final = ("cluster-id", "add-scram", "config", "initial-controllers")
 _FLAGS: Final = ("ignore-formatted", "standalone", "no-initial-controllers")  # a single broker is its own controller

@@ -10,18 +10,18 @@ import asyncio
 import logging
 
 from ottla.broker.security.review import configured_findings
-from ottla.clock import SystemClock
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.current_config import CurrentConfig
-from ottla.config.listeners import Listener
-from ottla.config.resource_type import ResourceType
-from ottla.config.values import ConfigError
+from ottla.common.clock import SystemClock
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.config.listeners import Listener
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.values import ConfigError
+from ottla.common.security.sasl.server import load_mechanisms
+from ottla.common.security.tls.server import ServerTls
 from ottla.engines.base import StartError
 from ottla.engines.expected_logs import read_metadata
 from ottla.engines.protection import check_protection
 from ottla.model import METADATA_PARTITION
-from ottla.security.sasl.server import load_mechanisms
-from ottla.security.tls.server import ServerTls
 from ottla.storage.backup.state import read_retention
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.partitions.registry import directory_paths

@@ -29,13 +29,13 @@ from ottla.cli.serve.settings.images import testcontainers_line
 from ottla.cli.serve.settings.volumes import close_image_directories, remove_image_directories
 from ottla.cli.serve.supervisor import Systemd, open_health_socket
 from ottla.cli.serve.watchdog import LoopWatchdog, WatchedExecutor
-from ottla.config.broker_config import BrokerConfig, ConfigError
-from ottla.config.memory_budgets import SCALED_SETTINGS, memory_limit
-from ottla.config.redaction import hide_private_keys
-from ottla.health.installation import Installation
+from ottla.common.config.broker_config import BrokerConfig, ConfigError
+from ottla.common.config.memory_budgets import SCALED_SETTINGS, memory_limit
+from ottla.common.config.redaction import hide_private_keys
+from ottla.common.health.installation import Installation
+from ottla.common.system.file_modes import closed_to_others, is_open_to_others
+from ottla.common.system.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
 from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
-from ottla.system.file_modes import closed_to_others, is_open_to_others
-from ottla.system.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
 lazy from ottla.cli.serve.check import check_settings
 lazy from ottla.cli.serve.http import HttpPort
 lazy from ottla.cli.serve.port import ChildPort

@@ -10,9 +10,9 @@ from ottla.cli.serve.settings.decision import Decision
 from ottla.cli.serve.settings.files import Files
 from ottla.cli.serve.settings.sources import configured_properties
 from ottla.cli.serve.settings.volumes import read_mount_points, state_directory_properties
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.https import defaults_to_https, find_tls_login, serves_other_hosts
-from ottla.config.jafka_properties import from_jafka, is_jafka
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.https import defaults_to_https, find_tls_login, serves_other_hosts
+from ottla.common.config.jafka_properties import from_jafka, is_jafka
 lazy from ottla.storage.backup.serving import complete_backup
 lazy from ottla.web.listening import clear_text_warning, parse_address
 

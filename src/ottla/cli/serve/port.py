@@ -5,9 +5,9 @@ import logging
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, NamedTuple, Self
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.https import find_tls_login, names_key_store
-from ottla.health.health import Health
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.https import find_tls_login, names_key_store
+from ottla.common.health.health import Health
 from ottla.server import Server, StartError
 from ottla.web.link import Calls
 from ottla.web.listening import CannotListen, listen, url_of
@@ -17,7 +17,7 @@ lazy from ottla.dialects.work_queue import WorkQueue
 lazy from ottla.web.tls import server_tls, tls_properties
 
 if TYPE_CHECKING:
-    from ottla.security.tls.server import ServerTls
+    from ottla.common.security.tls.server import ServerTls
 
 
 class PortTls(NamedTuple):

@@ -10,17 +10,17 @@ from ottla.broker.broker import Broker
 from ottla.broker.runtime.loop import run_steps
 from ottla.broker.runtime.time_slices import Steps
 from ottla.cli.serve.port import ChildPort, PortTls, load_port_tls
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.values import ConfigError
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.values import ConfigError
+from ottla.common.schemas.extra import MissingExtra, require_extra
 from ottla.dialects.own_listeners import current_certificate
 from ottla.registry.storage.broker_topic import BrokerTopic
 from ottla.registry.storage.linked_topic import serve_call
-from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.server import Server
 from ottla.web.link import Calls, OwnRegistry
 from ottla.web.listening import is_loopback
 lazy from ottla.client.config.properties import ClientProperties
-lazy from ottla.config.properties import read_properties
+lazy from ottla.common.config.properties import read_properties
 
 
 class RegistryOptions(NamedTuple):

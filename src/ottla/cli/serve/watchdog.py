@@ -13,8 +13,8 @@ from threading import Thread, get_ident
 from typing import Final
 
 from ottla.cli.common.queued_output import WRITING
-from ottla.health.health import Health
-from ottla.health.waits import TICK_SECONDS, Waits
+from ottla.common.health.health import Health
+from ottla.common.health.waits import TICK_SECONDS, Waits
 
 SHUTDOWN_SECONDS: Final = 30
 """From this age on, a shutdown is abandoned if an operation is overdue. One that makes progress may take any time."""

@@ -10,18 +10,18 @@ from ottla.client.admin.refusals import checked_changes
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
-from ottla.errors import KafkaError, error_for_code
-from ottla.inputs.doubts import doubt
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.create_acls import AclCreation, CreateAclsRequest, CreateAclsResponse
-from ottla.protocol.messages.delete_acls import (
+from ottla.common.inputs.doubts import doubt
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.create_acls import AclCreation, CreateAclsRequest, CreateAclsResponse
+from ottla.common.protocol.messages.delete_acls import (
     DeleteAclsFilter,
     DeleteAclsFilterResult,
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
-from ottla.protocol.messages.describe_acls import DescribeAclsRequest, DescribeAclsResponse
-lazy from ottla.security.acl_checks import problems_among
+from ottla.common.protocol.messages.describe_acls import DescribeAclsRequest, DescribeAclsResponse
+from ottla.errors import KafkaError, error_for_code
+lazy from ottla.common.security.acl_checks import problems_among
 
 ITEMS_PER_REQUEST: Final = 1000
 """Brokers refuse more than 10,000 changes in one request."""

@@ -29,18 +29,18 @@ from ottla.client.network.cluster import Cluster
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import BrokerAddress, TopicInfo, topic_info
-from ottla.errors import KafkaError, TopicAlreadyExists, error_for_code
-from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.api_versions import ApiVersionsResponse
-from ottla.protocol.messages.create_topics import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.api_versions import ApiVersionsResponse
+from ottla.common.protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
+from ottla.common.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
+from ottla.errors import KafkaError, TopicAlreadyExists, error_for_code
+from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
 lazy from ottla.client.admin.acls import Acls
 lazy from ottla.client.admin.groups import Groups
 lazy from ottla.client.admin.quorum import Quorum
@@ -52,25 +52,32 @@ lazy from ottla.client.admin.users import Users
 lazy from ottla.client.arguments.forms import IsolationLevelLike, warn_of_doubtful_time
 lazy from ottla.client.requests.leaders import call_leaders
 lazy from ottla.client.requests.list_offsets import OffsetAndTimestamp, list_offsets
-lazy from ottla.protocol.messages.create_partitions import (
+lazy from ottla.common.protocol.messages.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsResponse,
     CreatePartitionsTopic,
 )
-lazy from ottla.protocol.messages.delete_records import (
+lazy from ottla.common.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
     DeleteRecordsTopic,
 )
-lazy from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
-lazy from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-lazy from ottla.protocol.messages.incremental_alter_configs import (
+lazy from ottla.common.protocol.messages.delete_topics import (
+    DeleteTopicsRequest,
+    DeleteTopicsResponse,
+    DeleteTopicState,
+)
+lazy from ottla.common.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+lazy from ottla.common.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
 )
-lazy from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-lazy from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest, ListConfigResourcesResponse
+lazy from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+lazy from ottla.common.protocol.messages.list_config_resources import (
+    ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
+)
 
 BROKER_DEFAULT: Final = -1
 """A partition count or replication factor of -1 leaves the choice to the cluster (KIP-464)."""

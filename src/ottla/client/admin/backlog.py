@@ -20,9 +20,9 @@ from ottla.errors import KafkaError
 from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 lazy from ottla.client.requests.fetch_session import FetchPosition
 lazy from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
-lazy from ottla.protocol.messages.fetch import PartitionData
-lazy from ottla.records.batch import RecordBatch
-lazy from ottla.records.reading import Aborted, RecordReader, split_readable
+lazy from ottla.common.protocol.messages.fetch import PartitionData
+lazy from ottla.common.records.batch import RecordBatch
+lazy from ottla.common.records.reading import Aborted, RecordReader, split_readable
 
 _MARKER_BYTES: Final = 128
 """Enough for the batch of one transaction marker."""

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Literal, NamedTuple, Self
 
-from ottla.protocol.messages.describe_configs import DescribeConfigsResource, DescribeConfigsResult
-lazy from ottla.protocol.messages.incremental_alter_configs import AlterableConfig, AlterConfigsResource
+from ottla.common.protocol.messages.describe_configs import DescribeConfigsResource, DescribeConfigsResult
+lazy from ottla.common.protocol.messages.incremental_alter_configs import AlterableConfig, AlterConfigsResource
 
 type ConfigValue = str | None
 """None resets a setting to its default."""

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.network.cluster import Cluster
 from ottla.client.requests.results import or_raise
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
 from ottla.errors import KafkaError, LeaderNotAvailable, NotController, UnknownTopicOrPartition, error_for_code
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
 
 
 async def ask_controller[M: Message](cluster: Cluster, api_key: ApiKey, request: Message, response_type: type[M]) -> M:

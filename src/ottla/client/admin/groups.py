@@ -25,6 +25,20 @@ from ottla.client.group.offsets import (
     without_lists,
 )
 from ottla.client.network.cluster import Cluster
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.consumer_group_describe import (
+    Assignment,
+    ConsumerGroupDescribeRequest,
+    ConsumerGroupDescribeResponse,
+)
+from ottla.common.protocol.messages.consumer_group_describe import DescribedGroup as DescribedConsumerGroup
+from ottla.common.protocol.messages.describe_groups import (
+    DescribedGroup,
+    DescribedGroupMember,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+)
+from ottla.common.protocol.primitives import DecodeError
 from ottla.errors import (
     GroupIdNotFound,
     KafkaError,
@@ -33,28 +47,14 @@ from ottla.errors import (
     error_for_code,
 )
 from ottla.model import TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.consumer_group_describe import (
-    Assignment,
-    ConsumerGroupDescribeRequest,
-    ConsumerGroupDescribeResponse,
-)
-from ottla.protocol.messages.consumer_group_describe import DescribedGroup as DescribedConsumerGroup
-from ottla.protocol.messages.describe_groups import (
-    DescribedGroup,
-    DescribedGroupMember,
-    DescribeGroupsRequest,
-    DescribeGroupsResponse,
-)
-from ottla.protocol.primitives import DecodeError
 lazy from ottla.client.admin.streams_tasks import TaskInputs, task_ids
-lazy from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
-lazy from ottla.protocol.internal.framing import decode_versioned
-lazy from ottla.protocol.messages import share_group_describe, streams_group_describe
-lazy from ottla.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
-lazy from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
-lazy from ottla.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
-lazy from ottla.protocol.messages.offset_delete import (
+lazy from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
+lazy from ottla.common.protocol.internal.framing import decode_versioned
+lazy from ottla.common.protocol.messages import share_group_describe, streams_group_describe
+lazy from ottla.common.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
+lazy from ottla.common.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
+lazy from ottla.common.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
+lazy from ottla.common.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,

@@ -8,11 +8,11 @@ from typing import Final
 
 from ottla.client.admin.configs import ConfigResource, describe_rows
 from ottla.client.network.cluster import Cluster
+from ottla.common.health.report import REPORT_ENTRY, HealthReport, ReportedProblem, decode_report
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
 from ottla.errors import KafkaError, UnsupportedVersion
-from ottla.health.report import REPORT_ENTRY, HealthReport, ReportedProblem, decode_report
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
-lazy from ottla.health.health import ProblemKind
+lazy from ottla.common.health.health import ProblemKind
 
 CHANNEL: Final = "health"
 """A separate connection, because a broker without its database closes those on which it is asked for metadata."""

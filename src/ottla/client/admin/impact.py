@@ -30,11 +30,11 @@ from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import measure_whole_topics
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.topic_settings import required_groups, required_in, topic_settings
-from ottla.config.required_groups import MAX_GROUPS, parse_groups, stored_form
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.required_groups import MAX_GROUPS, parse_groups, stored_form
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.wording import count_text
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import doubt
-from ottla.inputs.wording import count_text
 from ottla.model import TopicPartition
 
 MAX_SECONDS: Final = 10.0

@@ -14,12 +14,12 @@ from ottla.client.group.offsets import BATCHED_GROUPS_FROM, TOPIC_IDS_FROM, fetc
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.time_limits import Progress
 from ottla.client.requests.list_offsets import available_offsets
+from ottla.common.health.lag import partition_lag, sum_lags
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
+from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse
 from ottla.errors import GroupIdNotFound, KafkaError, UnknownTopicOrPartition, UnsupportedVersion
-from ottla.health.lag import partition_lag, sum_lags
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse
 lazy from ottla.client.admin.share_groups import ShareGroups
 
 GROUPS_PER_REQUEST: Final = 50

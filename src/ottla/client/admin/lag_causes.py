@@ -18,10 +18,10 @@ from ottla.client.admin.groups import GroupDescription, MemberDescription
 from ottla.client.admin.health import ClusterHealth
 from ottla.client.admin.lag import PartitionLag
 from ottla.client.requests.list_offsets import available_offsets
+from ottla.common.health.report import ReportedProblem
+from ottla.common.inputs.times import format_time
+from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError
-from ottla.health.report import ReportedProblem
-from ottla.inputs.times import format_time
-from ottla.inputs.wording import some
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 lazy from ottla.client.admin.transactions import TransactionDescription
 

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.controller import only
-from ottla.config.broker_settings import OTTLA_SETTINGS
-from ottla.config.effects import OTTLA_PREFIX
+from ottla.common.config.broker_settings import OTTLA_SETTINGS
+from ottla.common.config.effects import OTTLA_PREFIX
 from ottla.errors import KafkaError
 
 LOOKUP_SECONDS: Final = 5.0

@@ -17,9 +17,9 @@ from ottla.client.admin.sizes import partitions_of, total
 from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.admin.unread import sees_all_groups
 from ottla.client.network.metadata import TopicInfo
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.inputs.wording import count_text, some
 from ottla.errors import KafkaError
-from ottla.inputs.wording import count_text, some
 from ottla.model import TopicPartition
 
 MAX_SECONDS: Final = 5.0

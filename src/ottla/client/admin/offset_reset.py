@@ -23,9 +23,9 @@ from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.admin.unread import measure_topics_of, share_offsets
 from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.client.requests.results import or_raise
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.inputs.wording import count_text, some
 from ottla.errors import GroupIdNotFound, KafkaError
-from ottla.inputs.wording import count_text, some
 from ottla.model import TopicPartition
 
 EMPTY: Final = "Empty"

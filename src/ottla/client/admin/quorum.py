@@ -10,21 +10,21 @@ from ottla.client.admin.refusals import checked_changes
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
-from ottla.errors import KafkaError, UnknownServerError, error_for_code
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_quorum import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumRequestPartitionData,
     DescribeQuorumRequestTopicData,
     DescribeQuorumResponse,
     ReplicaState,
 )
-from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
-from ottla.protocol.messages.update_features import (
+from ottla.common.protocol.messages.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
+from ottla.common.protocol.messages.update_features import (
     FeatureUpdateKey,
     UpdateFeaturesRequest,
     UpdateFeaturesResponse,
 )
+from ottla.errors import KafkaError, UnknownServerError, error_for_code
 
 METADATA_TOPIC: Final = "__cluster_metadata"
 

@@ -14,38 +14,38 @@ from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import by_topic
 from ottla.client.requests.leaders import call_leaders
-from ottla.errors import KafkaError, error_for_code
-from ottla.model import TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.alter_partition_reassignments import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartition,
     ReassignableTopic,
 )
-from ottla.protocol.messages.alter_replica_log_dirs import (
+from ottla.common.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDir,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopic,
 )
-from ottla.protocol.messages.describe_log_dirs import (
+from ottla.common.protocol.messages.describe_log_dirs import (
     DescribableLogDirTopic,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
     DescribeLogDirsResult,
 )
-from ottla.protocol.messages.describe_producers import (
+from ottla.common.protocol.messages.describe_producers import (
     DescribeProducersRequest,
     DescribeProducersResponse,
     TopicRequest,
 )
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest, ElectLeadersResponse, TopicPartitions
-from ottla.protocol.messages.list_partition_reassignments import (
+from ottla.common.protocol.messages.elect_leaders import ElectLeadersRequest, ElectLeadersResponse, TopicPartitions
+from ottla.common.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
     ListPartitionReassignmentsTopics,
 )
+from ottla.errors import KafkaError, error_for_code
+from ottla.model import TopicPartition
 
 type Outcomes = dict[TopicPartition, "KafkaError | None"]
 

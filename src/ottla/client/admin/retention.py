@@ -17,8 +17,8 @@ from ottla.client.admin.sizes import leader_sizes, partitions_of, total
 from ottla.client.admin.topic_settings import required_in, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
-from ottla.config.required_groups import parse_groups, stored_form
-from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
+from ottla.common.config.required_groups import parse_groups, stored_form
+from ottla.common.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 

@@ -8,7 +8,7 @@ from ottla.client.admin.impact import impact_of_settings
 from ottla.client.admin.losses import count_loss
 from ottla.client.admin.retention import SOON_MS, Forecast, find_deletion
 from ottla.client.admin.rules import as_one_doubt, check_group_names, check_retention
-from ottla.inputs.doubts import doubt
+from ottla.common.inputs.doubts import doubt
 
 
 async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], now_ms: int) -> None:

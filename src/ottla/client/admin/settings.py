@@ -5,9 +5,9 @@ from collections.abc import Mapping, Sequence
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, alteration_rows, config_entries, describe_rows
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
-from ottla.protocol.messages.incremental_alter_configs import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
+from ottla.common.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
 )

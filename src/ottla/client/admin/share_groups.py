@@ -9,12 +9,12 @@ from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.metadata import by_topic
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages import alter_share_group_offsets as alter
+from ottla.common.protocol.messages import delete_share_group_offsets as delete
+from ottla.common.protocol.messages import describe_share_group_offsets as describe
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages import alter_share_group_offsets as alter
-from ottla.protocol.messages import delete_share_group_offsets as delete
-from ottla.protocol.messages import describe_share_group_offsets as describe
 
 
 class ShareOffset(NamedTuple):

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from ottla.client.network.cluster import Cluster
+from ottla.common.protocol.messages.streams_group_describe import TaskIds, Topology
 from ottla.model import TopicPartition
-from ottla.protocol.messages.streams_group_describe import TaskIds, Topology
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,11 +4,11 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
-from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
-from ottla.config.values import ConfigError
+from ottla.common.config.topic_settings import MIRROR, REQUIRED_GROUPS
+from ottla.common.config.values import ConfigError
 from ottla.errors import KafkaError, UnsupportedVersion
-lazy from ottla.config.mirror_mark import MirrorMark
-lazy from ottla.config.required_groups import parse_groups
+lazy from ottla.common.config.mirror_mark import MirrorMark
+lazy from ottla.common.config.required_groups import parse_groups
 
 
 async def topic_settings(

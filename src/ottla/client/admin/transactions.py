@@ -12,21 +12,24 @@ from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
 from ottla.client.requests.leaders import call_leaders
-from ottla.errors import InvalidRequest, InvalidTxnState, KafkaError, TransactionalIdNotFound, UnknownTopicOrPartition
-from ottla.model import TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
-from ottla.protocol.messages.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-from ottla.protocol.messages.list_transactions import ListTransactionsRequest, ListTransactionsResponse
-from ottla.protocol.messages.write_txn_markers import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
+from ottla.common.protocol.messages.describe_transactions import (
+    DescribeTransactionsRequest,
+    DescribeTransactionsResponse,
+)
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from ottla.common.protocol.messages.list_transactions import ListTransactionsRequest, ListTransactionsResponse
+from ottla.common.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
+from ottla.errors import InvalidRequest, InvalidTxnState, KafkaError, TransactionalIdNotFound, UnknownTopicOrPartition
+from ottla.model import TopicPartition
 lazy from ottla.client.admin.replicas import Replicas
-lazy from ottla.config.topic_settings import MIRROR
+lazy from ottla.common.config.topic_settings import MIRROR
 
 FENCE_TIMEOUT_MS: Final = 1_000
 """The transaction timeout registered by `fence`: small enough for any broker's transaction.max.timeout.ms."""

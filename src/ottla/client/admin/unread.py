@@ -21,14 +21,14 @@ from ottla.client.admin.lag import (
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.network.metadata import TopicInfo, topic_info
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.health.lag import sum_lags
+from ottla.common.inputs.wording import count_text
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla.errors import KafkaError, UnsupportedVersion
-from ottla.health.lag import sum_lags
-from ottla.inputs.wording import count_text
 from ottla.model import TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 lazy from ottla.client.admin.share_groups import ShareOffset
 
 UNKNOWN_TYPE: Final = "unknown"

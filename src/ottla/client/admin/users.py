@@ -11,32 +11,32 @@ from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
 from ottla.client.runtime.threads import in_thread
-from ottla.errors import KafkaError, error_for_code
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.alter_client_quotas import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
     AlterClientQuotasRequestEntryData,
     AlterClientQuotasResponse,
     OpData,
 )
-from ottla.protocol.messages.alter_client_quotas import EntityData as AlteredEntity
-from ottla.protocol.messages.alter_user_scram_credentials import (
+from ottla.common.protocol.messages.alter_client_quotas import EntityData as AlteredEntity
+from ottla.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
-from ottla.protocol.messages.describe_client_quotas import (
+from ottla.common.protocol.messages.describe_client_quotas import (
     ComponentData,
     DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
 )
-from ottla.protocol.messages.describe_user_scram_credentials import (
+from ottla.common.protocol.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
     UserName,
 )
-lazy from ottla.security.sasl.scram import salt_password
+from ottla.errors import KafkaError, error_for_code
+lazy from ottla.common.security.sasl.scram import salt_password
 
 DEFAULT_ENTITY: Final = "<default>"
 """All users, client ids or addresses that have no quota of their own."""

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, Literal
 from ottla.client.arguments.validation import conform, wrong_type
 from ottla.client.runtime.logs import client_logger
 from ottla.client.serializers import as_bytes
-from ottla.config.values import INT32_MAX
-from ottla.inputs.times import MAX_TIMESTAMP_MS, ExactTime, doubt_about
+from ottla.common.config.values import INT32_MAX
+from ottla.common.inputs.times import MAX_TIMESTAMP_MS, ExactTime, doubt_about
+from ottla.common.records.record import Headers
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.record import Headers
 
 _log = client_logger(__name__)
 

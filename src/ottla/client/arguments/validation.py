@@ -18,9 +18,9 @@ from types import FunctionType, MethodDescriptorType, NoneType
 from typing import Annotated, Any, Final, Literal, TypeAliasType, Union, cast, get_args, get_origin
 lazy from difflib import get_close_matches
 
-from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
-from ottla.inputs.times import ExactTime
-from ottla.protocol.primitives import EncodeError
+from ottla.common.config.values import INT32_MAX, INT64_MAX, ConfigError
+from ottla.common.inputs.times import ExactTime
+from ottla.common.protocol.primitives import EncodeError
 
 type Converter = Callable[[str, Any], Any]
 """Takes the name to use in error messages and a value; returns the value in its annotated type."""

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import unquote
 
-from ottla.config.properties import decode_properties, format_properties, read_properties
-from ottla.config.values import ConfigError
-lazy from ottla.system.whole_files import replacing
+from ottla.common.config.properties import decode_properties, format_properties, read_properties
+from ottla.common.config.values import ConfigError
+lazy from ottla.common.system.whole_files import replacing
 
 
 def profile_names() -> list[str]:

@@ -22,10 +22,10 @@ from ottla.client.arguments.validation import conform
 from ottla.client.config.property_rules import REGISTRY_PREFIX, missing_protocol, superseded_by, why_unused
 from ottla.client.network.cluster_settings import MIN_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.network.metadata import parse_bootstrap
-from ottla.config.java_classes import reject_custom_class
-from ottla.config.properties import read_properties
-from ottla.config.redaction import STRAY_LINE, may_be_secret, placeholder_warnings
-from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
+from ottla.common.config.java_classes import reject_custom_class
+from ottla.common.config.properties import read_properties
+from ottla.common.config.redaction import STRAY_LINE, may_be_secret, placeholder_warnings
+from ottla.common.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.model import IsolationLevel
 lazy from ottla.client.config.profiles import read_profile
 lazy from ottla.client.config.registry import apply_access
@@ -36,8 +36,8 @@ lazy from ottla.client.partitioner import KEY_PLACEMENTS
 lazy from ottla.client.producer.producer import ProducerSettings
 lazy from ottla.client.registry.client import RegistryClient
 lazy from ottla.client.registry.settings import RegistrySettings, parse_urls
-lazy from ottla.config.offset_reset import OffsetReset
-lazy from ottla.config.providers import resolve_placeholders
+lazy from ottla.common.config.offset_reset import OffsetReset
+lazy from ottla.common.config.providers import resolve_placeholders
 
 type Section = Literal[
     "client", "security", "connection", "cluster", "producer", "fetch", "group", "registry", "registry access"

@@ -9,7 +9,7 @@ from ottla.client.config.security import apply_security
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.registry.settings import RegistrySettings
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 lazy from ottla.client.security.oauth import token_source
 
 _BASIC_SOURCE: Final = "basic.auth.credentials.source"

@@ -7,10 +7,10 @@ from dataclasses import replace
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.network.renewal import renewable_context
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
-from ottla.config.values import ConfigError
-from ottla.security.sasl import jaas
+from ottla.common.config.values import ConfigError
+from ottla.common.security.sasl import jaas
 lazy from ottla.client.security.oauth import token_source
-lazy from ottla.security.tls.contexts import client_context
+lazy from ottla.common.security.tls.contexts import client_context
 
 
 def apply_security(settings: ConnectionSettings, properties: Mapping[str, str]) -> ConnectionSettings:

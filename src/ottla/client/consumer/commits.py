@@ -28,7 +28,7 @@ from ottla.client.group.offsets import (
 )
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
-from ottla.config.offset_reset import OffsetReset
+from ottla.common.config.offset_reset import OffsetReset
 from ottla.errors import (
     KafkaError,
     RequestTimedOut,

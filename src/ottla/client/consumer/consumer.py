@@ -42,10 +42,10 @@ from ottla.client.requests.list_offsets import OffsetAndTimestamp, require_offse
 from ottla.client.runtime.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.worker.consumer_calls import ConsumerCalls
-from ottla.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.records.reading import NO_LIMIT
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
-from ottla.records.reading import NO_LIMIT
 lazy from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
 lazy from ottla.client.producer.new_record import Outputs
 lazy from ottla.client.producer.producer import Producer

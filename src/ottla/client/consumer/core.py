@@ -48,8 +48,8 @@ from ottla.client.group.offsets import OffsetAndMetadata, topic_id_of
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.serializers import Deserializer, PreparedDeserializer
-from ottla.clock import Clock, SystemClock
-from ottla.config.offset_reset import NO_RESET, OffsetReset
+from ottla.common.clock import Clock, SystemClock
+from ottla.common.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 lazy from ottla.client.consumer.group_consumer import GroupConsumer

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from ottla.client.runtime.outage import Outage
 from ottla.client.serializers import Deserializer, PreparedDeserializer
-from ottla.records.record import Headers
+from ottla.common.records.record import Headers
 
 
 class Deserializers(NamedTuple):

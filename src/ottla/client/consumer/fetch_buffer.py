@@ -8,11 +8,11 @@ from collections import deque
 
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.errors import LogTruncated, about_partition
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.reading import Aborted, Batches, ReadProblem, RecordReader
+from ottla.common.records.record import Record
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
-from ottla.records.batch import RecordBatch
-from ottla.records.reading import Aborted, Batches, ReadProblem, RecordReader
-from ottla.records.record import Record
 
 
 class FetchedPartition:

@@ -16,10 +16,10 @@ from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, RecordF
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.consumer.unfinished import WatchedRecords
 from ottla.client.serializers import Deserializer
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
+from ottla.common.records.reading import NO_LIMIT
+from ottla.common.records.record import Record
 from ottla.model import TopicPartition
-from ottla.records.reading import NO_LIMIT
-from ottla.records.record import Record
 
 MIN_LOAN_RECORDS: Final = 8
 MAX_LOAN_RECORDS: Final = 4096

@@ -11,7 +11,7 @@ from ottla.client.network.cluster import Cluster
 from ottla.client.network.retry import Reaction, reaction_to
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.outage import outage_from
-from ottla.config.offset_reset import OffsetReset
+from ottla.common.config.offset_reset import OffsetReset
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_OFFSET, TopicId
 

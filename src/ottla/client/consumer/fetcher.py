@@ -39,7 +39,13 @@ from ottla.client.requests.fetch_session import (
 from ottla.client.requests.list_offsets import OffsetAndTimestamp
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import outage_from
-from ottla.config.offset_reset import OffsetReset
+from ottla.common.config.offset_reset import OffsetReset
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.flat.fetch import new_fetch_request
+from ottla.common.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.reading import Aborted, Batches, split_readable
 from ottla.errors import (
     FetchSessionIdNotFound,
     FetchSessionTopicIdError,
@@ -50,12 +56,6 @@ from ottla.errors import (
     error_for_code,
 )
 from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.flat.fetch import new_fetch_request
-from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
-from ottla.records.batch import RecordBatch
-from ottla.records.reading import Aborted, Batches, split_readable
 
 FETCH_CHANNEL: Final = "fetch"
 OTHER_TOPIC_SECONDS: Final = 1.0

@@ -18,7 +18,7 @@ from weakref import WeakSet
 
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 
 LOAN_SECONDS: Final = 0.02
 """After this long the next poll goes to the event loop again, where it lets auto-commits run and errors surface."""

@@ -21,16 +21,16 @@ from ottla.client.network.connection import Connection
 from ottla.client.requests.leaders import call_leaders, no_leader_error
 from ottla.client.requests.list_offsets import OffsetAndTimestamp, list_offsets
 from ottla.client.runtime.logs import client_logger
-from ottla.config.offset_reset import OffsetReset
-from ottla.errors import KafkaError, LeaderNotAvailable, UnsupportedVersion, error_for_code
-from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.offset_for_leader_epoch import (
+from ottla.common.config.offset_reset import OffsetReset
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
+from ottla.errors import KafkaError, LeaderNotAvailable, UnsupportedVersion, error_for_code
+from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 
 _log = client_logger(__name__)
 

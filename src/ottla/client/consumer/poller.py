@@ -18,10 +18,10 @@ from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.consumer.unfinished import has_task_finished, warn_of_repeat
 from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.network.cluster import Cluster
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
+from ottla.common.records.reading import NO_LIMIT
 from ottla.errors import OffsetOutOfRange
 from ottla.model import TopicPartition
-from ottla.records.reading import NO_LIMIT
 lazy from ottla.client.consumer.commit_sender import REBALANCE_ERRORS
 lazy from ottla.client.consumer.group_consumer import GroupConsumer
 

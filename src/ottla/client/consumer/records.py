@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, NamedTuple
 
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
+from ottla.common.records.record import Headers, Record
 from ottla.model import TopicPartition
-from ottla.records.record import Headers, Record
 
 new_tuple: Final = tuple.__new__
 """Bypasses a named tuple's constructor, which is a Python function and takes twice as long."""

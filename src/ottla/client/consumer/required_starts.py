@@ -15,16 +15,16 @@ from ottla.client.network.connection import Connection
 from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.list_offsets import list_offsets
 from ottla.client.runtime.logs import client_logger
-from ottla.config.required_groups import parse_groups
-from ottla.config.topic_settings import REQUIRED_GROUPS
-from ottla.errors import KafkaError, error_for_code
-from ottla.model import EARLIEST_TIMESTAMP, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_configs import (
+from ottla.common.config.required_groups import parse_groups
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResponse,
 )
+from ottla.errors import KafkaError, error_for_code
+from ottla.model import EARLIEST_TIMESTAMP, TopicPartition
 
 _log = client_logger(__name__)
 

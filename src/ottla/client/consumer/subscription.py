@@ -12,7 +12,7 @@ from ottla.client.consumer.epochs import EpochHistory
 from ottla.client.errors import NotAssigned
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
-from ottla.health.lag import partition_lag
+from ottla.common.health.lag import partition_lag
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ from operator import length_hint
 from types import FrameType
 
 from ottla.client.runtime.logs import client_logger
+from ottla.common.records.record import Record
 from ottla.model import TopicPartition
-from ottla.records.record import Record
 
 _log = client_logger(__name__)
 

@@ -76,7 +76,14 @@ from ottla.client.group.join_refusals import explain_refusal
 from ottla.client.group.membership import Assigner, GroupMembership, GroupSettings, race
 from ottla.client.group.offsets import MemberIdentity, topic_id_of
 from ottla.client.network.connection import Connection
-from ottla.config.values import INT32_MAX
+from ottla.common.config.values import INT32_MAX
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
+from ottla.common.protocol.messages.leave_group import LeaveGroupRequest
+from ottla.common.protocol.messages.leave_group import MemberIdentity as LeavingMember
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
 from ottla.errors import (
     IllegalGeneration,
     KafkaError,
@@ -86,13 +93,6 @@ from ottla.errors import (
     error_for_code,
 )
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
-from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
-from ottla.protocol.messages.leave_group import LeaveGroupRequest
-from ottla.protocol.messages.leave_group import MemberIdentity as LeavingMember
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
 
 NO_GENERATION: Final = -1
 JOIN_GRACE_MS: Final = 5_000

@@ -9,18 +9,18 @@ from typing import Final
 
 from ottla.client.group.assignors import SubscribedMember
 from ottla.client.network.metadata import by_topic
-from ottla.errors import InconsistentGroupProtocol
-from ottla.model import TopicPartition
-from ottla.protocol.internal.consumer_protocol import (
+from ottla.common.protocol.internal.consumer_protocol import (
     ConsumerProtocolAssignment,
     ConsumerProtocolAssignmentTopicPartition,
     ConsumerProtocolSubscription,
     ConsumerProtocolSubscriptionTopicPartition,
 )
-from ottla.protocol.internal.framing import decode_versioned, encode_versioned
-from ottla.protocol.messages.describe_groups import DescribedGroupMember
-from ottla.protocol.messages.join_group import JoinGroupResponseMember
-from ottla.protocol.primitives import DecodeError
+from ottla.common.protocol.internal.framing import decode_versioned, encode_versioned
+from ottla.common.protocol.messages.describe_groups import DescribedGroupMember
+from ottla.common.protocol.messages.join_group import JoinGroupResponseMember
+from ottla.common.protocol.primitives import DecodeError
+from ottla.errors import InconsistentGroupProtocol
+from ottla.model import TopicPartition
 
 PROTOCOL_TYPE: Final = "consumer"
 SUBSCRIPTION_VERSION: Final = 3

@@ -16,19 +16,19 @@ from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.gate import PollGate
 from ottla.client.group.membership import Assigner, GroupMembership, GroupSettings, Partitions, race, wait_for_event
 from ottla.client.group.offsets import MemberIdentity
-from ottla.errors import GroupIdNotFound, KafkaError, UnknownMemberId, UnreleasedInstanceId
-from ottla.model import TopicId, TopicPartition, format_uuid
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.consumer_group_heartbeat import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
-from ottla.protocol.messages.describe_configs import (
+from ottla.common.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResponse,
 )
+from ottla.errors import GroupIdNotFound, KafkaError, UnknownMemberId, UnreleasedInstanceId
+from ottla.model import TopicId, TopicPartition, format_uuid
 
 JOIN_EPOCH: Final = 0
 LEAVE_EPOCH: Final = -1

@@ -12,6 +12,9 @@ from ottla.client.network.connection import Connection
 from ottla.client.network.retry import Reaction, reaction_to
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage, outage_from
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.errors import (
     ConcurrentTransactions,
     CoordinatorLoadInProgress,
@@ -21,9 +24,6 @@ from ottla.errors import (
     NotCoordinator,
     error_for_code,
 )
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 
 _log = client_logger(__name__)
 

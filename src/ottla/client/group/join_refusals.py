@@ -6,9 +6,9 @@ from ottla.client.group.assignors import ASSIGNORS
 from ottla.client.group.classic_format import PROTOCOL_TYPE
 from ottla.client.group.membership import GroupSettings
 from ottla.client.network.connection import Connection
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.describe_groups import DescribedGroup, DescribeGroupsRequest, DescribeGroupsResponse
 from ottla.errors import GroupMaxSizeReached, InconsistentGroupProtocol, InvalidSessionTimeout, KafkaError
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_groups import DescribedGroup, DescribeGroupsRequest, DescribeGroupsResponse
 
 
 async def explain_refusal(error: KafkaError, settings: GroupSettings, connection: Connection) -> KafkaError:

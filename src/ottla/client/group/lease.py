@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
 
 _now: Callable[[], float] = real_monotonic
 if sys.platform == "linux":  # its monotonic clock stops while the machine is suspended, but the session runs on

@@ -8,22 +8,22 @@ from typing import Final, NamedTuple
 
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
-from ottla.errors import KafkaError, UnknownTopicId, UnknownTopicOrPartition, error_for_code
-from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.offset_commit import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
 )
-from ottla.protocol.messages.offset_fetch import (
+from ottla.common.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
     OffsetFetchRequestTopics,
     OffsetFetchResponse,
 )
+from ottla.errors import KafkaError, UnknownTopicId, UnknownTopicOrPartition, error_for_code
+from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 lazy from ottla.client.group.coordinator import CoordinatorLink
 
 REQUIRE_STABLE_FROM: Final = 7

@@ -10,8 +10,8 @@ from typing import Final
 from ottla.client.network.cluster import Cluster
 from ottla.client.runtime.logs import client_logger
 from ottla.errors import KafkaError, UnknownTopicOrPartition
-lazy from ottla.regexes.engines import compile_regex
-lazy from ottla.regexes.translation import InvalidPattern
+lazy from ottla.common.regexes.engines import compile_regex
+lazy from ottla.common.regexes.translation import InvalidPattern
 
 PATTERN_MEMORY_BYTES: Final = 1 << 20
 

@@ -13,21 +13,21 @@ from typing import Final
 from ottla.client.errors import raise_error
 from ottla.client.network.connection import Connection
 from ottla.client.runtime.logs import client_logger
-from ottla.errors import KafkaError, TopicAlreadyExists, UnknownTopicOrPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.create_topics import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from ottla.protocol.messages.describe_configs import (
+from ottla.common.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResourceResult,
     DescribeConfigsResponse,
 )
-from ottla.protocol.messages.metadata import MetadataResponse
+from ottla.common.protocol.messages.metadata import MetadataResponse
+from ottla.errors import KafkaError, TopicAlreadyExists, UnknownTopicOrPartition
 
 _log = client_logger(__name__)
 

@@ -30,6 +30,15 @@ from ottla.client.network.retry import Reaction, reaction_to
 from ottla.client.network.sasl_hint import call_with_sasl_hint
 from ottla.client.network.time_limits import Progress, TimeLimits
 from ottla.client.runtime.logs import client_logger
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.metadata import (
+    MetadataRequest,
+    MetadataRequestTopic,
+    MetadataResponse,
+    MetadataResponseTopic,
+)
+from ottla.common.protocol.primitives import EncodeError
 from ottla.errors import (
     KafkaError,
     NetworkException,
@@ -38,15 +47,6 @@ from ottla.errors import (
     error_for_code,
 )
 from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, TopicId, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.metadata import (
-    MetadataRequest,
-    MetadataRequestTopic,
-    MetadataResponse,
-    MetadataResponseTopic,
-)
-from ottla.protocol.primitives import EncodeError
 
 MAX_STRING_BYTES: Final = 32_767
 MIN_REFRESH_MS: Final = 100

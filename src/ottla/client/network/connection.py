@@ -26,11 +26,11 @@ from ottla.client.network.negotiation import IDENTITY_FROM, ExpectedBroker, nego
 from ottla.client.network.trace import trace_request
 from ottla.client.runtime.coroutines import as_coroutine
 from ottla.client.runtime.logs import client_logger
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import DecodeError, Message
+from ottla.common.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
+from ottla.common.protocol.messages.api_versions import ApiVersionsResponse
 from ottla.errors import UnsupportedVersion
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import DecodeError, Message
-from ottla.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
-from ottla.protocol.messages.api_versions import ApiVersionsResponse
 
 MUTING_FROM: Final = 2
 """From this ApiVersions version on, brokers respond at once and expect the client to apply the throttle time."""
@@ -550,7 +550,7 @@ def _enable_keepalive(endpoint: socket.socket) -> None:
 def describe_socket_error(error: BaseException) -> str:
     """Return a short description of a socket error."""
     if isinstance(error, tls.SSLError):
-        from ottla.security.tls.contexts import describe_error
+        from ottla.common.security.tls.contexts import describe_error
 
         return f"TLS failed: {describe_error(error)}"
     if isinstance(error, ConnectionRefusedError) or "Connect call failed" in str(error):

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from ottla.client.arguments.validation import NON_NEGATIVE, POSITIVE, POSITIVE_INT32, check_settings
 from ottla.client.network.connection import Connection
-lazy from ottla.security.tls.contexts import client_context
+lazy from ottla.common.security.tls.contexts import client_context
 
 
 @dataclass(frozen=True, slots=True)

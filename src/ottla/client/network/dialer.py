@@ -20,11 +20,11 @@ from ottla.client.network.metadata import BrokerAddress, listed_brokers
 from ottla.client.network.negotiation import ExpectedBroker
 from ottla.client.network.retry import Backoff
 from ottla.client.runtime.threads import ip_addresses_of
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.common.system.addresses import format_address
+from ottla.common.system.system import hosts_to_try
 from ottla.errors import KafkaError
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from ottla.system.addresses import format_address
-from ottla.system.system import hosts_to_try
 lazy from ottla.client.network.renewal import load_current_context
 
 

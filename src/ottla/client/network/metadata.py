@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
+from ottla.common.protocol.messages.metadata import MetadataResponse, MetadataResponseTopic
+from ottla.common.system.addresses import format_address
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
-from ottla.protocol.messages.metadata import MetadataResponse, MetadataResponseTopic
-from ottla.system.addresses import format_address
 
 DEFAULT_PORT: Final = 9092
 

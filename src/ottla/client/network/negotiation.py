@@ -5,10 +5,10 @@ from typing import Final, NamedTuple, Protocol
 
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla.errors import RebootstrapRequired, UnsupportedVersion
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 
 SOFTWARE_NAME: Final = "ottla-python"
 API_VERSIONS_AT_MOST: Final = 4

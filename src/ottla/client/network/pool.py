@@ -28,9 +28,9 @@ from ottla.client.network.negotiation import ExpectedBroker
 from ottla.client.network.retry import REFUSED_LOGIN, Backoff
 from ottla.client.network.silent_brokers import CHANNEL, SilentBrokers
 from ottla.client.runtime.logs import client_logger
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
+from ottla.common.system.addresses import format_address
 from ottla.errors import KafkaError, LeaderNotAvailable
-from ottla.system.addresses import format_address
 
 METADATA_SOURCES: Final = 3
 """Repeated refreshes are spread over this many brokers, since one may have stale metadata."""

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.threads import in_thread
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 
 _CERTIFICATE_FILES: Final = ("ssl.keystore.location", "ssl.certificate.location", "ssl.key.location")
 _FILES: Final = (*_CERTIFICATE_FILES, "ssl.truststore.location", "ssl.crl.location")

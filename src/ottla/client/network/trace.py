@@ -5,10 +5,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 
 from ottla.client.runtime.logs import client_logger
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.schema import Struct
 from ottla.errors import error_for_code
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.schema import Struct
 
 _log = client_logger("ottla.client.trace")
 

@@ -12,12 +12,12 @@ from typing import Final, NamedTuple
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch, max_record_bytes
 from ottla.client.producer.delivery import Written
 from ottla.client.runtime.loop_guard import LoopGuard
+from ottla.common.records.batch import HEADER_BYTES
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
+from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, MessageTooLarge
 from ottla.model import TopicPartition
-from ottla.records.batch import HEADER_BYTES
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
-from ottla.records.record import Headers
 
 NOTHING_WRITTEN: Final = Written()
 FIRST_RESERVATION_BYTES: Final = 2048

@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from struct import Struct
 from typing import Final
 
+from ottla.common.records.batch import ATTRIBUTES_AT, CRC_AT, HEADER_BYTES, PRODUCER_ID_AT, RecordBatch
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
+from ottla.common.records.crc32c import crc32c
+from ottla.common.records.record import Headers, Record, add_sequence
 from ottla.errors import KafkaError
 from ottla.model import NO_OFFSET, NO_SEQUENCE, NO_TIMESTAMP_MS, TopicPartition
-from ottla.records.batch import ATTRIBUTES_AT, CRC_AT, HEADER_BYTES, PRODUCER_ID_AT, RecordBatch
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
-from ottla.records.crc32c import crc32c
-from ottla.records.record import Headers, Record, add_sequence
 
 RECORD_OVERHEAD_BYTES: Final = 21
 """Kafka's upper bound on a record's size, excluding key, value and headers."""

@@ -18,9 +18,9 @@ from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.refusals import Refusals
 from ottla.client.producer.verdict import Cause, FailureVerdict, cause_of
+from ottla.common.protocol.messages.produce import BatchIndexAndErrorMessage
 from ottla.errors import InvalidRecord, KafkaError, OutOfOrderSequenceNumber
 from ottla.model import NO_OFFSET
-from ottla.protocol.messages.produce import BatchIndexAndErrorMessage
 
 
 class BatchCompletion:

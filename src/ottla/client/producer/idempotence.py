@@ -12,6 +12,7 @@ from typing import Final
 
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.verdict import Cause, FailureFacts, FailureVerdict, judge_failure
+from ottla.common.records.record import add_sequence
 from ottla.errors import (
     KafkaError,
     NotEnoughReplicas,
@@ -20,7 +21,6 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE
-from ottla.records.record import add_sequence
 
 MAX_EPOCH: Final = 2**15 - 1
 CONFIRMED_SECONDS: Final = 60.0

@@ -11,8 +11,8 @@ from typing import Any, Final
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import max_record_bytes
 from ottla.client.producer.router import OutgoingRecord, RecordRouter
+from ottla.common.system.system import mark_process
 from ottla.errors import KafkaError
-from ottla.system.system import mark_process
 
 MAX_INBOX_BYTES: Final = 1 << 20
 """How many bytes threads may enqueue before one of them has to wait for the loop to take the records."""

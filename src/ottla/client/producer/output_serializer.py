@@ -8,7 +8,7 @@ from mypy_extensions import mypyc_attr
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.router import OutgoingRecord, RecordRouter
 from ottla.client.producer.serializing import TopicSerializers
-from ottla.records.record import Headers
+from ottla.common.records.record import Headers
 
 
 @final

@@ -46,11 +46,11 @@ from ottla.client.runtime.foreign_errors import add_note
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer
-from ottla.clock import Clock, SystemClock
+from ottla.common.clock import Clock, SystemClock
+from ottla.common.records.compression import Codec, deflate
+from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import TopicPartition
-from ottla.records.compression import Codec, deflate
-from ottla.records.record import Headers
 lazy from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 lazy from ottla.client.producer import transactions
 lazy from ottla.client.producer.transactions import TransactionManager

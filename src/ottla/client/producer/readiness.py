@@ -10,10 +10,10 @@ from ottla.client.network.connection import Connection
 from ottla.client.network.retry import REFUSED_LOGIN, Reaction, reaction_to
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.runtime.logs import client_logger
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.errors import KafkaError, UnknownServerError
 from ottla.model import TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 
 _log = client_logger(__name__)
 

@@ -20,11 +20,11 @@ from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.delivery import Delivery
 from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.client.serializers import as_bytes
+from ottla.common.inputs.times import ExactTime, is_in_another_unit
+from ottla.common.records.hashing import partition_for_key
+from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, UnknownTopicOrPartition
-from ottla.inputs.times import ExactTime, is_in_another_unit
 from ottla.model import TopicPartition
-from ottla.records.hashing import partition_for_key
-from ottla.records.record import Headers
 
 LAST_TIMESTAMP_MS: Final = 2**63 - 1
 IDLE_SECONDS: Final = 300.0

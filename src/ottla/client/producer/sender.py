@@ -23,6 +23,15 @@ from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.completion import BatchCompletion, errors_of_records, refused_with
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.readiness import Readiness
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.flat.produce import new_partition_produce_data, new_produce_request, new_topic_produce_data
+from ottla.common.protocol.messages.produce import (
+    NodeEndpoint,
+    PartitionProduceResponse,
+    ProduceResponse,
+    TopicProduceData,
+)
 from ottla.errors import (
     DuplicateSequenceNumber,
     KafkaError,
@@ -32,15 +41,6 @@ from ottla.errors import (
     error_for_code,
 )
 from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.flat.produce import new_partition_produce_data, new_produce_request, new_topic_produce_data
-from ottla.protocol.messages.produce import (
-    NodeEndpoint,
-    PartitionProduceResponse,
-    ProduceResponse,
-    TopicProduceData,
-)
 
 if TYPE_CHECKING:
     from ottla.client.producer.transactions import TransactionManager

@@ -26,6 +26,25 @@ from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import by_topic
 from ottla.client.network.retry import REFUSED_LOGIN
 from ottla.client.producer.idempotence import Sequencing
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
+from ottla.common.protocol.messages.add_partitions_to_txn import (
+    AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse,
+    AddPartitionsToTxnTopic,
+)
+from ottla.common.protocol.messages.describe_transactions import (
+    DescribeTransactionsRequest,
+    DescribeTransactionsResponse,
+)
+from ottla.common.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from ottla.common.protocol.messages.txn_offset_commit import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+    TxnOffsetCommitRequestTopic,
+    TxnOffsetCommitResponse,
+)
 from ottla.errors import (
     ClusterAuthorizationFailed,
     InvalidProducerEpoch,
@@ -42,22 +61,6 @@ from ottla.errors import (
     UnsupportedVersion,
 )
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
-from ottla.protocol.messages.add_partitions_to_txn import (
-    AddPartitionsToTxnRequest,
-    AddPartitionsToTxnResponse,
-    AddPartitionsToTxnTopic,
-)
-from ottla.protocol.messages.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse
-from ottla.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-from ottla.protocol.messages.txn_offset_commit import (
-    TxnOffsetCommitRequest,
-    TxnOffsetCommitRequestPartition,
-    TxnOffsetCommitRequestTopic,
-    TxnOffsetCommitResponse,
-)
 
 KIP_98_VERSIONS: Final = {
     ApiKey.PRODUCE: 11,

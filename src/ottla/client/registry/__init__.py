@@ -3,7 +3,7 @@
 They need the `schemas` extra, whose libraries are imported on first use.
 """
 
-from ottla.schemas.model import InvalidSchema, InvalidValue, Reference, SchemaType
+from ottla.common.schemas.model import InvalidSchema, InvalidValue, Reference, SchemaType
 lazy from ottla.client.registry.client import RegistryClient
 lazy from ottla.client.registry.decoder import Decoded, RecordDecoder, Undecoded
 lazy from ottla.client.registry.errors import RegistryError, RegistryUnavailable

@@ -14,12 +14,12 @@ from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, SubjectVersion, Verdict
 from ottla.client.registry.settings import RegistrySettings, parse_urls
 from ottla.client.runtime.threads import in_thread
-from ottla.schemas.extra import require_extra
-from ottla.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
-from ottla.schemas.model import InvalidSchema, ParsedSchema, Source
+from ottla.common.schemas.extra import require_extra
+from ottla.common.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
+from ottla.common.schemas.model import InvalidSchema, ParsedSchema, Source
 lazy from ottla.client.registry.transport import Transport
-lazy from ottla.schemas.parsing import parse
-lazy from ottla.schemas.shapes import Shape, shape_of
+lazy from ottla.common.schemas.parsing import parse
+lazy from ottla.common.schemas.shapes import Shape, shape_of
 
 LATEST: Final = "latest"
 PAGE_SIZE: Final = 1_000

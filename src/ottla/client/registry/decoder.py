@@ -9,12 +9,12 @@ from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import ReadySchema, RegistryClient, cached_schema, context_prefix, load_schema
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.explaining import Explainer, KnownSchemas, NotAtOnce, explain_first, printed
-from ottla.clock import Clock, SystemClock
-from ottla.config.values import INT32_MAX
-from ottla.inputs.json_lines import Explained, json_field
-from ottla.records.record import Headers, Record
-from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType
-from ottla.schemas.wire import unframe
+from ottla.common.clock import Clock, SystemClock
+from ottla.common.config.values import INT32_MAX
+from ottla.common.inputs.json_lines import Explained, json_field
+from ottla.common.records.record import Headers, Record
+from ottla.common.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType
+from ottla.common.schemas.wire import unframe
 
 NO_SCHEMA_ID: Final = "it has no schema id"
 

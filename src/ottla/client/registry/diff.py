@@ -4,8 +4,8 @@ import json
 from difflib import unified_diff
 
 from ottla.client.registry.model import Schema
-from ottla.schemas.json_text import load
-from ottla.schemas.model import InvalidSchema, SchemaType
+from ottla.common.schemas.json_text import load
+from ottla.common.schemas.model import InvalidSchema, SchemaType
 
 
 def readable_text(schema: Schema) -> str:

@@ -5,9 +5,9 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from ottla.inputs.json_lines import Explained
-from ottla.records.record import Headers, Record
-from ottla.schemas.model import InvalidValue, SchemaType
+from ottla.common.inputs.json_lines import Explained
+from ottla.common.records.record import Headers, Record
+from ottla.common.schemas.model import InvalidValue, SchemaType
 
 _STRING: Final = re.compile(r'("(?>[^"\\]++|\\.)*+")')
 _ENCODERS: Final = {

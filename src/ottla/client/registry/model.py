@@ -5,7 +5,7 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self
 
 from ottla.client.arguments.validation import check_fields, conform
-from ottla.schemas.model import Reference, SchemaType
+from ottla.common.schemas.model import Reference, SchemaType
 
 if TYPE_CHECKING:
     from ottla.client.arguments.forms import ConvertedField

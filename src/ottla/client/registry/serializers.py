@@ -38,14 +38,14 @@ from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.threads import in_thread
 from ottla.client.runtime.type_variables import ReadT
 from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer
-from ottla.clock import Clock, SystemClock
-from ottla.records.record import Headers
-from ottla.schemas.extra import require_extra
-from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Reference, SchemaType, Source
-from ottla.schemas.wire import frame
+from ottla.common.clock import Clock, SystemClock
+from ottla.common.records.record import Headers
+from ottla.common.schemas.extra import require_extra
+from ottla.common.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Reference, SchemaType, Source
+from ottla.common.schemas.wire import frame
 lazy from ottla.client.registry.pydantic_models.reader import ModelReader
 lazy from ottla.client.registry.pydantic_models.writer import ModelWriter
-lazy from ottla.schemas.protobuf.schema import source_of
+lazy from ottla.common.schemas.protobuf.schema import source_of
 
 RETRY_AFTER_SECONDS: Final = 30.0
 

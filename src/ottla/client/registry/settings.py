@@ -7,7 +7,7 @@ from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from ottla.client.arguments.validation import NON_NEGATIVE_INT32, POSITIVE_INT32, check_settings
-from ottla.config.values import ConfigError
+from ottla.common.config.values import ConfigError
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,9 +25,9 @@ from ottla.client.registry.settings import RegistryEndpoint, RegistrySettings, i
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.threads import in_thread, ip_addresses_of
-from ottla.clock import real_monotonic
-from ottla.system.addresses import is_loopback_host
-lazy from ottla.security.tls.contexts import client_context, describe_error
+from ottla.common.clock import real_monotonic
+from ottla.common.system.addresses import is_loopback_host
+lazy from ottla.common.security.tls.contexts import client_context, describe_error
 
 for _name in ("httpx", "httpcore.connection", "httpcore.http11", "httpcore.proxy"):
     client_logger(_name)  # they log each request, possibly on the background loop

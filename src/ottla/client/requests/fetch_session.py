@@ -2,9 +2,9 @@
 
 from typing import Final, NamedTuple
 
+from ottla.common.protocol.flat.fetch import new_fetch_partition, new_fetch_topic
+from ottla.common.protocol.messages.fetch import FetchTopic, ForgottenTopic
 from ottla.model import TopicId, TopicPartition
-from ottla.protocol.flat.fetch import new_fetch_partition, new_fetch_topic
-from ottla.protocol.messages.fetch import FetchTopic, ForgottenTopic
 
 TOPIC_IDS_FROM: Final = 13
 """The first version of Fetch that names topics by id (KIP-516)."""

@@ -9,15 +9,15 @@ from typing import Final, NamedTuple
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
 from ottla.client.requests.leaders import call_leaders
-from ottla.errors import KafkaError, error_for_code
-from ottla.model import NO_LEADER_EPOCH, IsolationLevel, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.list_offsets import (
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsResponse,
     ListOffsetsTopic,
 )
+from ottla.errors import KafkaError, error_for_code
+from ottla.model import NO_LEADER_EPOCH, IsolationLevel, TopicPartition
 
 PARTITIONS_PER_REQUEST: Final = 1000
 """Larger lookups are split, so that none occupies a broker for long."""

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.times import ExactTime, format_time, is_plausible, parse_time
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import doubt
-from ottla.inputs.times import ExactTime, format_time, is_plausible, parse_time
 from ottla.model import TopicPartition
 lazy from ottla.client.requests.list_offsets import OffsetAndTimestamp
 

@@ -13,9 +13,9 @@ from ottla.client.requests.fetch_session import (
     forgotten_rows,
     topic_rows,
 )
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
 
 _LAST_EPOCH_FROM: Final = 12
 _NO_SESSION: Final = -1

@@ -30,8 +30,8 @@ lazy from multiprocessing.util import Finalize
 
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.loop_thread import shared_loop
+from ottla.common.system.system import ProcessMarker, mark_process
 from ottla.errors import KafkaError
-from ottla.system.system import ProcessMarker, mark_process
 
 _log = client_logger(__name__)
 

@@ -20,8 +20,8 @@ from typing import Any, Final, cast
 
 from ottla.client.runtime.logs import client_logger, holds_logging_lock, relay_logs, without_logging_lock
 from ottla.client.runtime.threads import THREAD_PER_CALL, start_thread
-from ottla.clock import real_monotonic
-from ottla.system.system import mark_process, new_selector
+from ottla.common.clock import real_monotonic
+from ottla.common.system.system import mark_process, new_selector
 
 RECHECK_SECONDS: Final = 0.5
 """Limits the delay of a signal that does not interrupt the wait, such as one delivered to another thread."""

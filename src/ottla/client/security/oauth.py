@@ -18,10 +18,10 @@ lazy import jwt
 from ottla._version import __version__
 from ottla.client.network.renewal import current_context, renewable_context
 from ottla.client.security.tokens import TokenCache, expiry_of
-from ottla.config.files import read_text
-from ottla.config.properties import check_utf8
-from ottla.config.values import ConfigError
-lazy from ottla.security.tls.contexts import client_context
+from ottla.common.config.files import read_text
+from ottla.common.config.properties import check_utf8
+from ottla.common.config.values import ConfigError
+lazy from ottla.common.security.tls.contexts import client_context
 
 TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"
 TIMEOUT_SECONDS: Final = 10.0

@@ -11,12 +11,12 @@ from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.network.connection import Connection
 from ottla.client.runtime.threads import in_thread
 from ottla.client.security.tokens import HeldToken, expiry_of
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from ottla.common.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from ottla.common.security.sasl import oauthbearer
+from ottla.common.security.sasl.scram import HASHES, ScramClient
 from ottla.errors import IllegalSaslState, KafkaError, SaslAuthenticationFailed, UnsupportedSaslMechanism
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
-from ottla.security.sasl import oauthbearer
-from ottla.security.sasl.scram import HASHES, ScramClient
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,7 +35,7 @@ from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.queue.source import QueueSource
 from ottla.client.worker.running_call import RunningCall
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
 from ottla.model import AcknowledgeType, TopicPartition
 
 type _Taken = tuple[list[ShareRecord], list[Deserializers]]

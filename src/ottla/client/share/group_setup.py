@@ -32,12 +32,12 @@ from ottla.client.requests.fetch_session import FetchPosition
 from ottla.client.requests.list_offsets import require_offsets
 from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.share.records import ShareRecord, transactional_offsets
-from ottla.config.required_groups import parse_groups
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.required_groups import parse_groups
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.protocol.messages.fetch import PartitionData
+from ottla.common.records.reading import Aborted, RecordReader, split_readable
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_LEADER_EPOCH, IsolationLevel, TopicPartition
-from ottla.protocol.messages.fetch import PartitionData
-from ottla.records.reading import Aborted, RecordReader, split_readable
 
 START: Final = "share.auto.offset.reset"
 ISOLATION: Final = "share.isolation.level"

@@ -14,7 +14,7 @@ from typing import Final
 from ottla.client.runtime.logs import client_logger
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import ShareRecord
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType, TopicPartition
 

@@ -14,7 +14,7 @@ from ottla.client.share.group_setup import GroupSetup
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId, ShareMembership
 from ottla.client.share.session import PendingAcknowledgement, ShareSessionHandler
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType, TopicPartition
 

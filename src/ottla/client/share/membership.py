@@ -10,10 +10,10 @@ from ottla.client.group.consumer import JOIN_EPOCH, LEAVE_EPOCH, ending_with_gro
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.membership import wait_for_event
 from ottla.client.runtime.outage import LASTING_SECONDS
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 from ottla.errors import FencedMemberEpoch, KafkaError, UnknownMemberId
 from ottla.model import TopicId, format_uuid
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 
 FIRST_DELAY_SECONDS: Final = 0.05
 DELAY_GROWTH: Final = 1.5

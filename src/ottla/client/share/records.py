@@ -8,12 +8,12 @@ from ottla.client.consumer.records import new_tuple
 from ottla.client.runtime.foreign_errors import add_note
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer
+from ottla.common.protocol.messages.share_fetch import PartitionData
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.excerpts import Excerpts
+from ottla.common.records.reading import Batches, RecordReader, split_readable
+from ottla.common.records.record import Headers
 from ottla.errors import KafkaError
-from ottla.protocol.messages.share_fetch import PartitionData
-from ottla.records.batch import RecordBatch
-from ottla.records.excerpts import Excerpts
-from ottla.records.reading import Batches, RecordReader, split_readable
-from ottla.records.record import Headers
 
 
 class ShareRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):

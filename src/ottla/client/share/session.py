@@ -23,7 +23,25 @@ from ottla.client.share.group_setup import GroupSetup, Verdict
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import read_acquired
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.share_acknowledge import (
+    AcknowledgementBatch,
+    AcknowledgePartition,
+    AcknowledgeTopic,
+    ShareAcknowledgeRequest,
+    ShareAcknowledgeResponse,
+)
+from ottla.common.protocol.messages.share_fetch import AcknowledgementBatch as FetchAcknowledgementBatch
+from ottla.common.protocol.messages.share_fetch import (
+    FetchPartition,
+    FetchTopic,
+    ForgottenTopic,
+    PartitionData,
+    ShareFetchRequest,
+    ShareFetchResponse,
+)
+from ottla.common.records.excerpts import Excerpts
 from ottla.errors import (
     InvalidRecordState,
     KafkaError,
@@ -33,24 +51,6 @@ from ottla.errors import (
     error_for_code,
 )
 from ottla.model import AcknowledgeType, TopicId, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.share_acknowledge import (
-    AcknowledgementBatch,
-    AcknowledgePartition,
-    AcknowledgeTopic,
-    ShareAcknowledgeRequest,
-    ShareAcknowledgeResponse,
-)
-from ottla.protocol.messages.share_fetch import AcknowledgementBatch as FetchAcknowledgementBatch
-from ottla.protocol.messages.share_fetch import (
-    FetchPartition,
-    FetchTopic,
-    ForgottenTopic,
-    PartitionData,
-    ShareFetchRequest,
-    ShareFetchResponse,
-)
-from ottla.records.excerpts import Excerpts
 
 _log = client_logger(__name__)
 

@@ -12,11 +12,11 @@ from uuid import uuid4
 from ottla.client.errors import raise_error
 from ottla.client.network.connection import Connection
 from ottla.client.share.session import CLOSE_EPOCH, OPEN_EPOCH, PendingAcknowledgement, acknowledge_topics, errors_of
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
+from ottla.common.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
 from ottla.errors import InvalidRecordState, InvalidRequest, KafkaError, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import AcknowledgeType, TopicId, TopicPartition, format_uuid
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
-from ottla.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
 
 _NOT_PASSED: Final = (InvalidRecordState, InvalidRequest, UnknownTopicOrPartition, UnknownTopicId)
 """The record is not this member's, was never delivered, or is in a partition that the group has not fetched yet."""

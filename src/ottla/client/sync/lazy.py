@@ -24,7 +24,7 @@ from ottla.client.runtime.loop_thread import shared_loop
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer
 from ottla.client.sync.producer import Producer
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.model import TopicPartition
 
 _getpid: Final = os.getpid

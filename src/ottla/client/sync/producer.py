@@ -27,7 +27,7 @@ from ottla.client.runtime.loop_thread import LoopThread, shared_loop
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer, CheckedSerializer, PreparedSerializer, Serializer, as_bytes, checked
 from ottla.client.sync.base import Client, blocking, opened, within
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 

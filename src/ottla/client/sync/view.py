@@ -10,7 +10,7 @@ from ottla.client.runtime.loop_thread import shared_loop
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.sync.base import Client, blocking, opened
 from ottla.client.view import view as async_view
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 
 
 class _ViewWithThreads(async_view.TableView):

@@ -42,10 +42,10 @@ from ottla.client.runtime.outage import is_outage
 from ottla.client.runtime.threads import in_thread
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.view.table import Table
-from ottla.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicPartition
-from ottla.records.record import Headers
 
 TOMBSTONE_SECONDS: Final = 3600
 """A view relies on a tombstone staying in its topic for this long. By default it stays for a day."""

@@ -21,8 +21,8 @@ from typing import Any, Final
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.errors import UnreadableRecord
 from ottla.client.runtime.foreign_errors import format_error
+from ottla.common.records.record import Record
 from ottla.model import TopicPartition
-from ottla.records.record import Record
 
 PARTITION_BITS: Final = 31
 PARTITION_MASK: Final = (1 << 31) - 1

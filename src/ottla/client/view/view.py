@@ -13,7 +13,7 @@ from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.view.follower import Follower
 from ottla.client.view.table import Unreadable
-from ottla.clock import Clock, SystemClock
+from ottla.common.clock import Clock, SystemClock
 
 
 class LiveMapping[KeyT, ValueT](Mapping[KeyT, ValueT]):

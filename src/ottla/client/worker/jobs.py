@@ -12,8 +12,8 @@ from ottla.client.consumer.finished_list import Inheritance
 from ottla.client.consumer.records import ConsumerRecord, RecordFields, new_tuple
 from ottla.client.producer.output_serializer import Output
 from ottla.client.runtime.outage import Outage
+from ottla.common.records.record import Headers
 from ottla.model import TopicPartition
-from ottla.records.record import Headers
 
 OFFSET: Final = 2
 TIMESTAMP: Final = 3

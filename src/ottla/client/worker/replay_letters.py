@@ -48,7 +48,7 @@ from typing import Final, NamedTuple
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.worker.letters import letter_format
 from ottla.client.worker.letters.policy import ReplayResult
-from ottla.records.record import Record
+from ottla.common.records.record import Record
 
 type Place = tuple[int, int]
 """A record's partition and offset in the dead-letter topic."""

@@ -53,8 +53,8 @@ from ottla.client.worker.letters import letter_format
 from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.replay_letters import ReplayLetters, Stored
 from ottla.client.worker.retries import raise_if_retry
+from ottla.common.records.record import Record
 from ottla.errors import KafkaError
-from ottla.records.record import Record
 
 _log = client_logger(__name__)
 

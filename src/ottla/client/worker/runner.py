@@ -24,7 +24,7 @@ from ottla.client.worker.attempts import CURRENT, Attempt, Attempts, is_undone
 from ottla.client.worker.jobs import Job, Work, describe
 from ottla.client.worker.retries import raise_if_retry
 from ottla.client.worker.schedule import Schedule
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
 
 _log = client_logger(__name__)
 

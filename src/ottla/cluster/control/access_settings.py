@@ -7,7 +7,7 @@ from ottla.acls import parse_super_users
 from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.reports import Report
 from ottla.cluster.errors import ClusterError
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 
 AUTHORIZER: Final = "authorizer.class.name"
 _SUPER_USERS: Final = "super.users"

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from ottla.broker.metadata.image import BrokerImage
-from ottla.system.addresses import LOCAL_HOSTS, format_address
+from ottla.common.system.addresses import LOCAL_HOSTS, format_address
 
 
 def describe_shared_addresses(brokers: Iterable[BrokerImage]) -> list[str]:

@@ -16,9 +16,9 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.broker.metadata.image import ListenerImage
-from ottla.config.listeners import Listener
-from ottla.health.health import Health, Problem, ProblemKind
-from ottla.system.addresses import format_address, is_loopback_host
+from ottla.common.config.listeners import Listener
+from ottla.common.health.health import Health, Problem, ProblemKind
+from ottla.common.system.addresses import format_address, is_loopback_host
 
 RETRY_SECONDS: Final = 0.5
 _CONNECT_SECONDS: Final = 5.0

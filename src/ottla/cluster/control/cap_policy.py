@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping
 
 from ottla.cluster.control.reports import Report
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 
 
 def reported_policy(settings: BrokerConfig) -> str | None:

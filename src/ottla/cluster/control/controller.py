@@ -25,10 +25,10 @@ from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.metadata_log import Batch, Proposal, read_batches, read_log, write_snapshot
 from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.system.random_ids import random_uuid
 from ottla.errors import InvalidConfig, RequestTimedOut
 from ottla.model import TopicId
-from ottla.system.random_ids import random_uuid
 
 _POLL: Final = """select state, metadata_end,
     (select attempt_id from metadata where base_offset < $1 order by base_offset desc limit 1) as last_attempt

@@ -9,13 +9,13 @@ from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN, mar
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import MetadataRecord, ProducerIdsRecord
 from ottla.broker.metadata.restore_mark import begin_pause
-from ottla.clock import SystemClock
 from ottla.cluster.control.metadata_log import Proposal, load_state
 from ottla.cluster.database.current_reports import WRITTEN_AT
 from ottla.cluster.database.schema import ACTIVE, HALTED
 from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
+from ottla.common.clock import SystemClock
 
 
 def check_active(state: str) -> None:

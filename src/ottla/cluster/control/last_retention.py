@@ -1,4 +1,4 @@
-"""A cluster's record of the retention settings; see `config/retention_settings.py`.
+"""A cluster's record of the retention settings; see `common/config/retention_settings.py`.
 
 Any broker can come to lead any partition, so one broker without the settings would delete the records of all. The
 record therefore belongs to the cluster, and each broker that has joined replaces it with its own settings.
@@ -6,8 +6,8 @@ record therefore belongs to the cluster, and each broker that has joined replace
 
 from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import ClusterError
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.retention_settings import describe_vanished_retention
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.retention_settings import describe_vanished_retention
 
 
 async def read_last_retention(connection: Connection) -> str:

@@ -26,9 +26,9 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.cluster.leased_log import LeasedLog
 from ottla.cluster.limits import Limits
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.engine import Offload, Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower, RequestTimedOut
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 
 BRIEF_WAIT_SECONDS: Final = 2.0

@@ -18,9 +18,9 @@ from ottla.cluster.control.reports import Report, can_another_lead, publish_repo
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError, ServiceError, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.services import Services
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.replication import REPLICATION_FACTORS
-from ottla.health.health import MAX_LISTED, Health, Problem, ProblemKind
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.replication import REPLICATION_FACTORS
+from ottla.common.health.health import MAX_LISTED, Health, Problem, ProblemKind
 
 MAX_CLOCK_SKEW_SECONDS: Final = 5.0
 BRIEF_PROBLEM_CHARACTERS: Final = 400

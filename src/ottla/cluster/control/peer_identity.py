@@ -8,8 +8,14 @@ import json
 import secrets
 from typing import Final, NamedTuple, Self
 
-from ottla.security.sasl.scram import MIN_ITERATIONS, RANDOM_BYTES, ScramVerifier, derive_credential, salt_password
-from ottla.security.tls.certificates import create_authority, issue_certificate
+from ottla.common.security.sasl.scram import (
+    MIN_ITERATIONS,
+    RANDOM_BYTES,
+    ScramVerifier,
+    derive_credential,
+    salt_password,
+)
+from ottla.common.security.tls.certificates import create_authority, issue_certificate
 
 MECHANISM: Final = "SCRAM-SHA-256"
 _VALID_DAYS: Final = 36_500

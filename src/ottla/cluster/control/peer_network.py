@@ -21,11 +21,11 @@ from ottla.client.security.sasl import SaslScram
 from ottla.cluster.control.leases import LeaseKeeper
 from ottla.cluster.control.peer_identity import MECHANISM, PeerIdentity, PeerSecrets
 from ottla.cluster.limits import Limits
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsTopic
+from ottla.common.security.sasl.scram import ScramVerifier
 from ottla.errors import KafkaError, SaslAuthenticationFailed
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsTopic
-from ottla.security.sasl.scram import ScramVerifier
 
 RECONNECT_SECONDS: Final = 0.1
 _PADDING: Final = "-" * 10_000

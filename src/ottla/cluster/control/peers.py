@@ -25,25 +25,25 @@ from ottla.broker.runtime.share_state import ShareState, StateCall
 from ottla.broker.unread.positions import POSITION_TOPICS
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.cluster.repeated_wait import RepeatedWait
-from ottla.errors import KafkaError, NetworkException, OperationNotAttempted, UnknownTopicOrPartition, error_for_code
-from ottla.model import SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, IsolationLevel, TopicPartition, TxnMarker
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages import fetch, list_offsets, offset_fetch, produce
-from ottla.protocol.messages.add_partitions_to_txn import (
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages import fetch, list_offsets, offset_fetch, produce
+from ottla.common.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopic,
     AddPartitionsToTxnTransaction,
 )
-from ottla.protocol.messages.write_txn_markers import (
+from ottla.common.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
-from ottla.protocol.share_state import add_entry, read_entry
-from ottla.records.reading import Aborted, split_readable
+from ottla.common.protocol.share_state import add_entry, read_entry
+from ottla.common.records.reading import Aborted, split_readable
+from ottla.errors import KafkaError, NetworkException, OperationNotAttempted, UnknownTopicOrPartition, error_for_code
+from ottla.model import SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, IsolationLevel, TopicPartition, TxnMarker
 
 OVERDUE_SECONDS: Final = 30
 """Longer than a failover. It is no outage: where only ready brokers can be reached, two would keep each other out."""

@@ -26,7 +26,6 @@ from ottla.broker.metadata.registration import BrokerIdentity
 from ottla.broker.metadata.restore_mark import decide_end_of_pause
 from ottla.broker.metadata.state import TopicChanges
 from ottla.broker.runtime.lease import Lease
-from ottla.clock import Clock
 from ottla.cluster.control.access_settings import check_enforces_acls, check_matches_peers
 from ottla.cluster.control.addresses import describe_shared_addresses
 from ottla.cluster.control.advertised_ports import watch_advertised_ports
@@ -49,13 +48,14 @@ from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, Servi
 from ottla.cluster.leased_log import LeasedLog
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import rule_out_stale_promotion
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.listeners import Listener
-from ottla.config.retention_settings import format_retention
-from ottla.config.size_cap import CLUSTER_CAP
+from ottla.common.clock import Clock
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.listeners import Listener
+from ottla.common.config.retention_settings import format_retention
+from ottla.common.config.size_cap import CLUSTER_CAP
+from ottla.common.health.health import Health, Problem, ProblemKind
 from ottla.engine import Offload
 from ottla.errors import DuplicateBrokerRegistration
-from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import ProducerIdentity, TopicPartition
 
 LEAVE_SECONDS: Final = 2.0

@@ -11,18 +11,18 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from ottla.clock import Clock
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.segments import BLOCK_BYTES, download_block, read_exactly
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.store.interface import Store
+from ottla.common.clock import Clock
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.system.system import retain_freed_memory
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.remote import SealedSegment
-from ottla.system.system import retain_freed_memory
 
 MAX_DOWNLOADS: Final = 12
 READ_AHEAD_BLOCKS: Final = 8

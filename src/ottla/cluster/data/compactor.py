@@ -19,7 +19,7 @@ from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import CorruptData, StoreError
 from ottla.cluster.store.interface import Store, StoredObject
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError
 from ottla.storage.remote import (
     Eligible,

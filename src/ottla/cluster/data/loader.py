@@ -17,10 +17,10 @@ from ottla.cluster.data.tasks import LoggedBackoff, Tasks, for_each, new_ticket
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import CorruptData, ServiceError, StoreError
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError, NotLeaderOrFollower
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 
 MAX_ATTEMPTS: Final = 3

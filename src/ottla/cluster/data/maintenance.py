@@ -20,7 +20,7 @@ from ottla.cluster.data.tasks import LoggedBackoff, Tasks
 from ottla.cluster.data.vacuum import PromptVacuum
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
-from ottla.health.health import Problem, ProblemKind
+from ottla.common.health.health import Problem, ProblemKind
 
 BUDGET_INTERVAL_MS: Final = 1000
 SUMMARY_INTERVAL_MS: Final = 1000

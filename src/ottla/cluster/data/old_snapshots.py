@@ -3,9 +3,9 @@
 from collections import deque
 from typing import Final
 
-from ottla.clock import Clock
 from ottla.cluster.database.connector import UNAVAILABLE_FUNCTION
 from ottla.cluster.database.sessions import DatabaseSession
+from ottla.common.clock import Clock
 
 MIN_TRANSACTIONS: Final = 2000
 MIN_SECONDS: Final = 20

@@ -23,7 +23,7 @@ from ottla.cluster.data.wal import PartitionKey, Run, delete_rows, encode_direct
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.store.interface import Store, StoredObject
-from ottla.records.crc32c import crc32c
+from ottla.common.records.crc32c import crc32c
 from ottla.storage.remote import log_path
 
 PACK_BYTES: Final = 16 << 20

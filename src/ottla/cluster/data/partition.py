@@ -23,10 +23,10 @@ from ottla.cluster.data.history import History
 from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.segments import file_checksum
 from ottla.cluster.data.wal import Run
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.crc32c import crc32c
 from ottla.engine import Ticket
 from ottla.errors import KafkaError
-from ottla.records.crc32c import crc32c
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.remote import PartitionLog, RolledSegment, Segment, take_checkpoint
 

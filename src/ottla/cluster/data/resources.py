@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.services import Services
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.remote import CapUsage, LogContext
 

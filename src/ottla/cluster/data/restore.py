@@ -14,9 +14,9 @@ from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import CorruptData, MissingObject, StoreError
 from ottla.cluster.store.interface import Store
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.crc32c import crc32c
 from ottla.model import TopicPartition
-from ottla.records.crc32c import crc32c
 from ottla.storage.remote import (
     CorruptStoredLog,
     LogContext,

@@ -11,7 +11,7 @@ from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import CorruptData, StoreError
 from ottla.cluster.store.interface import PART_BYTES, Store
-from ottla.records.crc32c import crc32c
+from ottla.common.records.crc32c import crc32c
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.remote import SealedSegment, Segment, describe_segment, log_path
 

@@ -48,10 +48,10 @@ from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database.neighbours import HIDDEN_HOLDERS, SnapshotHolders
 from ottla.cluster.database.sessions import DatabaseSession
-from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import CLUSTER_CAP, CapSettings
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.size_cap import CLUSTER_CAP, CapSettings
+from ottla.common.health.health import Health, Problem, ProblemKind
 from ottla.engine import NO_DELETION, DeletionReview, FixedDeletion
-from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.remote import (
     NOTHING_TO_DO,

@@ -10,9 +10,9 @@ from typing import Final
 
 import asyncpg
 
-from ottla.clock import Clock
 from ottla.cluster.database.connector import UNAVAILABLE_FUNCTION
 from ottla.cluster.database.sessions import Connection, DatabaseSession
+from ottla.common.clock import Clock
 
 MIN_LOG_BYTES: Final = 16 << 20
 """How far PostgreSQL's log advances between two runs. By default, checkpoints are about 540 MiB apart."""

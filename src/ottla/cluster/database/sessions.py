@@ -80,7 +80,7 @@ from ottla.cluster.database.schema import FORMAT_VERSION
 from ottla.cluster.database.url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
-from ottla.health.waits import Waits
+from ottla.common.health.waits import Waits
 
 __all__ = ["Connection", "Database", "DatabaseSession"]
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from ottla.cluster.errors import StoreSilent
 from ottla.cluster.limits import Limits
 from ottla.cluster.store.transfers import TransferQueue
-from ottla.health.waits import Waits
+from ottla.common.health.waits import Waits
 
 PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""

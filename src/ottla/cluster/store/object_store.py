@@ -81,7 +81,7 @@ from ottla.cluster.store.folder import Folder
 from ottla.cluster.store.hedging import hedged, sample_link
 from ottla.cluster.store.interface import PART_BYTES, Store, StoredObject
 from ottla.cluster.store.transfers import TransferQueue, TransferTimeouts
-from ottla.health.waits import OutsideWait
+from ottla.common.health.waits import OutsideWait
 
 CONCURRENT_PARTS: Final = 2
 CONFIRMING_BYTES: Final = 64

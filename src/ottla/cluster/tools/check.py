@@ -12,8 +12,8 @@ from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import CorruptData, StoreError
 from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, named_partitions, read_catalog
+from ottla.common.records.crc32c import crc32c
 from ottla.model import format_uuid
-from ottla.records.crc32c import crc32c
 from ottla.storage.byte_progress import StartProgress
 from ottla.storage.remote import CorruptStoredLog, SealedSegment, check_checkpoint
 

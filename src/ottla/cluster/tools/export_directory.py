@@ -10,7 +10,8 @@ from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.tools.catalog import Catalog, named_partitions
 from ottla.cluster.tools.migration import moved_retention, relocated_snapshot
-from ottla.records.control import ControlType
+from ottla.common.records.control import ControlType
+from ottla.common.system.random_ids import random_uuid
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.directory import (
     CLUSTER_CACHE_MARKER,
@@ -20,7 +21,6 @@ from ottla.storage.logdir.directory import (
     is_system_name,
 )
 from ottla.storage.remote import RETENTION_FILE, ControlBodies, ExportedMetadata, finish_exported_directory
-from ottla.system.random_ids import random_uuid
 
 
 @contextmanager

@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from contextlib import closing
 
 from ottla.broker.runtime.loop import LoopOffload
-from ottla.clock import SystemClock
 from ottla.cluster.control.last_retention import read_last_retention
 from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.restore import download_tails, open_log
@@ -23,14 +22,15 @@ from ottla.cluster.tools.check import check_rows, raise_first
 from ottla.cluster.tools.export_directory import exporting_to, write_broker_files
 from ottla.cluster.tools.migration import Migrated
 from ottla.cluster.tools.stopped import fence_stopped_brokers
-from ottla.config.log_config import LogConfig
-from ottla.config.retention_settings import extend_retention
+from ottla.common.clock import SystemClock
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.retention_settings import extend_retention
+from ottla.common.system.file_modes import closed_to_others
 from ottla.engine import Offload
 from ottla.model import TopicPartition
 from ottla.storage.byte_progress import StartProgress
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.remote import SealedSegment, cache_context, finish_exported_log, segment_stem
-from ottla.system.file_modes import closed_to_others
 
 
 async def export_cluster(

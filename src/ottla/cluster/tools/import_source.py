@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from ottla.broker.metadata.state import MetadataState
 from ottla.cluster.errors import ClusterError
-from ottla.config.current_config import CurrentConfig
+from ottla.common.config.current_config import CurrentConfig
 from ottla.model import ZERO_TOPIC_ID, TopicPartition
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import list_partitions

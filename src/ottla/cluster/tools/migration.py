@@ -14,9 +14,9 @@ from ottla.broker.metadata.records import (
 )
 from ottla.broker.metadata.restore_mark import begin_pause
 from ottla.broker.metadata.state import MetadataState
-from ottla.config.resource_type import ResourceType
-from ottla.config.retention_settings import extend_retention
-from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.retention_settings import extend_retention
+from ottla.common.config.topic_settings import FORMAT, JAFKA_FORMAT
 
 
 class Migrated(NamedTuple):

@@ -14,7 +14,7 @@ from ottla.cluster.control.reports import read_reports, wait_for_new_reports
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import SCAN_SECONDS
-from ottla.config.replication import replication_problems
+from ottla.common.config.replication import replication_problems
 
 
 async def remove_broker(services: Services, node_id: int) -> list[int]:

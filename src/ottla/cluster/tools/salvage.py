@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Callable
 from typing import Final, NamedTuple
 from uuid import UUID, uuid4
 
-from ottla.clock import SystemClock
 from ottla.cluster.data.damaged_rows import cut_damaged_rows
 from ottla.cluster.data.manifest import Manifest, StoredRun
 from ottla.cluster.data.orphans import REPRIEVE
@@ -16,6 +15,7 @@ from ottla.cluster.services import Services
 from ottla.cluster.store.interface import PART_BYTES
 from ottla.cluster.tools.catalog import SCAN_SECONDS, named_partitions
 from ottla.cluster.tools.check import Inspection
+from ottla.common.clock import SystemClock
 from ottla.storage.remote import CorruptStoredLog, Salvaging, SealedSegment, TailSalvager, salvage_sealed
 
 LOST: Final = "are lost"

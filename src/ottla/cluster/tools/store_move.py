@@ -21,7 +21,7 @@ from ottla.cluster.store_owner import Claimant, is_known, read_claim, verify_own
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS
 from ottla.cluster.tools.check import inspect_cluster, raise_first
 from ottla.cluster.tools.stopped import fence_stopped_brokers
-from ottla.records.crc32c import crc32c
+from ottla.common.records.crc32c import crc32c
 from ottla.storage.byte_progress import Advance, StartProgress
 
 

@@ -19,14 +19,14 @@ from ottla.client.consumer.open_transactions import Offsets, wait_for_transactio
 from ottla.client.registry.decoder import RecordDecoder
 from ottla.client.registry.decoder import explain as explain_record
 from ottla.client.requests.positions import describe_open_transaction
+from ottla.common.inputs.json_lines import json_lines
+from ottla.common.inputs.times import format_time
+from ottla.common.records.record import Record
 from ottla.console.pages import selection
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.queries.browsing import Search, examine_all
 from ottla.console.visit import Visit
-from ottla.inputs.json_lines import json_lines
-from ottla.inputs.times import format_time
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.record import Record
 from ottla.search.decoding import BoundedDecoder, Decoder
 from ottla.search.errors import Unexaminable
 from ottla.search.fetching import Ranges

@@ -13,6 +13,9 @@ from ottla.client.admin.lag_causes import CauseKind, find_causes
 from ottla.client.admin.offset_reset import GroupMoved, GroupPositions, ResetPlan, ResetRefused, apply_reset, plan_reset
 from ottla.client.admin.unread import NOT_STARTED, UNKNOWN_TYPE, may_be_markers, measure_in_detail, measure_topics_of
 from ottla.client.requests.positions import RESET, parse_position
+from ottla.common.inputs.times import InvalidTime
+from ottla.common.inputs.wording import count_text, some
+from ottla.common.protocol.primitives import EncodeError
 from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected, explain
 from ottla.console.queries.lag import list_groups, time_lags
@@ -20,10 +23,7 @@ from ottla.console.queries.partitions import all_topics
 from ottla.console.tables import paginate, search
 from ottla.console.visit import INT64_MAX, Visit, parse_integer, url
 from ottla.errors import GroupIdNotFound, InvalidTopicException, TopicAuthorizationFailed, UnknownTopicOrPartition
-from ottla.inputs.times import InvalidTime
-from ottla.inputs.wording import count_text, some
 from ottla.model import TopicPartition
-from ottla.protocol.primitives import EncodeError
 
 _INVALID_INPUT: Final = (
     Rejected,

@@ -11,6 +11,9 @@ from ottla.client.admin.rules import check_written_by_hand
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.registry.errors import RegistryError
+from ottla.common.records.record import Headers, Record
+from ottla.common.schemas.model import InvalidSchema, InvalidValue
+from ottla.common.schemas.wire import frame
 from ottla.console.editing import ENCODINGS, parse_bytes
 from ottla.console.forms import ANYWAY, Form, FormField, encode_fields, parse_pairs, run_form
 from ottla.console.pages import selection
@@ -18,9 +21,6 @@ from ottla.console.pages.topics import check_not_mirror
 from ottla.console.queries.writing import ChosenSchema, stored_schema, subject_schema
 from ottla.console.resending import PRODUCER
 from ottla.console.visit import Visit, parse_integer, url
-from ottla.records.record import Headers, Record
-from ottla.schemas.model import InvalidSchema, InvalidValue
-from ottla.schemas.wire import frame
 from ottla.search.decoding import Decoder
 from ottla.search.parts import ENVELOPE, MESSAGE_PACK
 from ottla.search.sampling import Sample, sample_topic

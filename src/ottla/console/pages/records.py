@@ -12,6 +12,10 @@ from starlette.responses import Response
 
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.worker.letters.letter_format import is_letter, letter_id
+from ottla.common.inputs.json_lines import json_lines
+from ottla.common.inputs.times import InvalidTime
+from ottla.common.records.record import Headers, Record
+from ottla.common.schemas.model import SchemaType
 from ottla.console.cursors import CursorExpired
 from ottla.console.dead_letters import failure_of, has_evidence, is_another_record
 from ottla.console.formats import TEXT_BYTES, VIEWS, content
@@ -25,11 +29,7 @@ from ottla.console.queries.writing import stored_schema
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import Visit, url
 from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed, UnknownTopicOrPartition
-from ottla.inputs.json_lines import json_lines
-from ottla.inputs.times import InvalidTime
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.record import Headers, Record
-from ottla.schemas.model import SchemaType
 from ottla.search.decoding import Decoder, may_name_schema
 from ottla.search.errors import SearchError
 from ottla.search.fetching import Ranges, RecordRun, count, log_ranges

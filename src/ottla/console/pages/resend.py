@@ -7,6 +7,8 @@ from starlette.responses import Response
 
 from ottla.client.admin.rules import check_not_internal
 from ottla.client.network.metadata import TopicInfo
+from ottla.common.inputs.doubts import doubt
+from ottla.common.records.record import Headers
 from ottla.console.editing import Editor, HeaderEditor, editor_for
 from ottla.console.forms import Form, FormField, InvalidFields, encode_fields, run_form
 from ottla.console.pages import produce, selection
@@ -18,9 +20,7 @@ from ottla.console.queries.outcomes import Outcome, Outcomes, find_outcomes
 from ottla.console.queries.writing import stored_schema
 from ottla.console.resending import Phase, ResendPlan
 from ottla.console.visit import Visit, url
-from ottla.inputs.doubts import doubt
 from ottla.model import IsolationLevel
-from ottla.records.record import Headers
 from ottla.search.decoding import may_name_schema
 from ottla.search.fetching import committed_ranges
 from ottla.search.parts import Part

@@ -15,12 +15,12 @@ from ottla.client.registry.client import LATEST, RegistryClient, context_of
 from ottla.client.registry.diff import diff_lines
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.model import RegisteredSchema, Schema
+from ottla.common.schemas.extra import MissingExtra
+from ottla.common.schemas.model import SchemaType
 from ottla.console.formats import TEXT_BYTES, ShownContent, content, size
 from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Page, Visit, parse_integer
-from ottla.schemas.extra import MissingExtra
-from ottla.schemas.model import SchemaType
 
 CONCURRENT_REQUESTS: Final = 8
 DIFF_CONTEXT: Final = 6

@@ -14,13 +14,13 @@ from ottla.client.admin.rules import (
     is_user,
     parse_principal,
 )
+from ottla.common.inputs.doubts import only_warning
+from ottla.common.security.acl_checks import problems_among
 from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit
 from ottla.errors import KafkaError, SecurityDisabled
-from ottla.inputs.doubts import only_warning
-from ottla.security.acl_checks import problems_among
 
 
 async def users(visit: Visit) -> Response:

@@ -9,15 +9,15 @@ from ottla.client.admin.sizes import partitions_of
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.registry.client import RegistryClient
 from ottla.client.requests.positions import READ_FROM, START, Anchor, Position, missed_starts, parse_position, resolve
+from ottla.common.inputs.doubts import doubt, only_warning
+from ottla.common.schemas.extra import MissingExtra
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
 from ottla.console.queries.partitions import Offsets
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import INT64_MAX, Visit, parse_integer
 from ottla.errors import OffsetOutOfRange
-from ottla.inputs.doubts import doubt, only_warning
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.schemas.extra import MissingExtra
 from ottla.search.decoding import Decoder, decoder_for, has_value_schema
 from ottla.search.fetching import Ranges, RecordRun, log_ranges, read_ranges
 from ottla.search.fields import parse_columns

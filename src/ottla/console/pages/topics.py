@@ -32,9 +32,9 @@ from ottla.client.admin.sizes import partitions_of, total
 from ottla.client.admin.topic_settings import mirror_source, required_groups, source_in, topic_settings
 from ottla.client.admin.unread import measure_required
 from ottla.client.network.metadata import TopicInfo
-from ottla.config.documentation import has_effect, sentence
-from ottla.config.setting import Scope
-from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS, TOPIC_SETTINGS
+from ottla.common.config.documentation import has_effect, sentence
+from ottla.common.config.setting import Scope
+from ottla.common.config.topic_settings import MIRROR, REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.console.formats import UNKNOWN, duration
 from ottla.console.forms import Form, FormField, is_confirmed, parse_pairs, run_form
 from ottla.console.problems import Rejected

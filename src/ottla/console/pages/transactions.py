@@ -6,12 +6,12 @@ from starlette.responses import Response
 
 from ottla.client.admin.rules import ONGOING, abort_transaction
 from ottla.client.admin.transactions import TransactionDescription
+from ottla.common.inputs.wording import some
 from ottla.console.formats import duration
 from ottla.console.forms import Form, run_form
 from ottla.console.tables import paginate, search
 from ottla.console.visit import INT64_MAX, Visit, parse_integer, url
 from ottla.errors import TransactionalIdNotFound
-from ottla.inputs.wording import some
 
 
 async def index(visit: Visit) -> Response:

@@ -7,7 +7,7 @@ from typing import Final
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.network.metadata import TopicInfo
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.console.charts import Sample
 from ottla.console.queries.lag import GroupRow, list_groups
 from ottla.console.queries.partitions import Offsets, all_topics, offsets_at

@@ -23,13 +23,13 @@ from typing import Final, NamedTuple
 
 from ottla.client.network.cluster import Cluster
 from ottla.client.worker.letters.letter_format import is_letter, letter_id
+from ottla.common.records.record import Record
 from ottla.console.dead_letters import Failure, failure_of
 from ottla.console.formats import PREVIEW_BYTES, ShownContent, preview_cell, preview_part
 from ottla.console.queries.letters import is_mark, is_receipt
 from ottla.console.queries.outcomes import Write
 from ottla.errors import RequestTimedOut
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.record import Record
 from ottla.search.decoding import Decoder, lacks_schema
 from ottla.search.errors import Unexaminable
 from ottla.search.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, RecordRun, read_ranges

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.health import ClusterHealth, read_health
-from ottla.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.health.report import ReportedProblem
 from ottla.console.remedies import OFFLINE, UNANSWERED, Advice, advice_for
-from ottla.health.report import ReportedProblem
 
 MAX_SECONDS: Final = 2.0
 """How long a page waits for a broker's report."""

@@ -13,9 +13,9 @@ from typing import Final
 from ottla.client.admin.admin import Admin
 from ottla.client.worker.letters.letter_format import REPLAYED, is_letter, letter_id
 from ottla.client.worker.replay_marks import NO_LETTER
+from ottla.common.records.record import Record
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.record import Record
 from ottla.search.fetching import Ranges, committed_ranges, log_ranges, read_ranges
 
 SEARCH_SECONDS: Final = 5.0

@@ -14,11 +14,11 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.network.cluster import Cluster
 from ottla.client.requests.single_fetch import aborted_of
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.control import ControlType, control_type_of
+from ottla.common.records.reading import NO_LIMIT, Aborted
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.batch import RecordBatch
-from ottla.records.control import ControlType, control_type_of
-from ottla.records.reading import NO_LIMIT, Aborted
 from ottla.search.fetching import batches_in, fetch
 
 MAX_SECONDS: Final = 5.0

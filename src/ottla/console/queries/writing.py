@@ -5,11 +5,11 @@ from dataclasses import dataclass
 
 from ottla.client.registry.client import RegistryClient, load_schema, unless_missing
 from ottla.client.registry.decoder import named_schema
-from ottla.records.record import Headers
-from ottla.schemas.json_text import load_value
-from ottla.schemas.model import ParsedSchema
+from ottla.common.records.record import Headers
+from ottla.common.schemas.json_text import load_value
+from ottla.common.schemas.model import ParsedSchema
 from ottla.search.parts import schema_format
-lazy from ottla.schemas.examples import example_of
+lazy from ottla.common.schemas.examples import example_of
 
 
 @dataclass(frozen=True)

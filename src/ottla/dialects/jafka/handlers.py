@@ -22,6 +22,7 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.response_memory import Claim
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.authorizer import require_anonymous
+from ottla.common.records.jafka import SIZE_BYTES
 from ottla.dialects.jafka.codec import (
     Create,
     Delete,
@@ -40,7 +41,6 @@ from ottla.dialects.jafka.codec import (
 )
 from ottla.engine import Ticket
 from ottla.errors import InvalidTopicException, OffsetOutOfRange, UnknownTopicOrPartition
-from ottla.records.jafka import SIZE_BYTES
 
 ANY_PARTITION: Final = -1
 LATEST: Final = -1

@@ -9,12 +9,12 @@ from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import wait_for
+from ottla.common.records.jafka import build_set
 from ottla.dialects.jafka.codec import JafkaProduce, Malformed, RequestType
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers
 from ottla.dialects.session import Channel, Peer
 from ottla.errors import TopicAuthorizationFailed
-from ottla.records.jafka import build_set
 
 MAX_HEAD_BYTES: Final = 16 * 1024
 MAX_PARTITION: Final = 1024

@@ -4,11 +4,11 @@ from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import wait_for
+from ottla.common.protocol.connection import describe_other_protocol
 from ottla.dialects.jafka.codec import Create, Delete, Malformed, decode_request
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers
 from ottla.dialects.session import Channel, Peer
-from ottla.protocol.connection import describe_other_protocol
 
 SIZE_BYTES: Final = 4
 COPIED_BYTES: Final = 64 * 1024

@@ -11,9 +11,9 @@ from typing import cast
 from mypy_extensions import mypyc_attr
 
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.headers import RequestHeader
 from ottla.dialects.kafka.responses import Handler, HandlerResult, RequestContext, Settled
-from ottla.protocol.codec import Message
-from ottla.protocol.headers import RequestHeader
 
 
 class Exchange:

@@ -9,12 +9,12 @@ from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.scram_users import ScramMechanism
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.audit import AuditEntry, log_change, topic_created, topic_deleted, topic_grown
-from ottla.config.broker_settings import broker_setting
-from ottla.config.redaction import hide_private_keys
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.broker_settings import broker_setting
+from ottla.common.config.redaction import hide_private_keys
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.protocol.apis import ApiKey
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import KafkaError, RequestTimedOut
-from ottla.protocol.apis import ApiKey
 lazy from ottla.broker.metadata.alter_acls import CreateAclsResults, DeleteAclsResults
 lazy from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults
 lazy from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
@@ -24,8 +24,8 @@ lazy from ottla.broker.metadata.create_topics import CreateTopicsResults
 lazy from ottla.broker.metadata.delete_topics import DeletedTopic
 lazy from ottla.broker.metadata.reassign_partitions import ReassignmentResults, RequestedReassignment
 lazy from ottla.broker.metadata.records import DelegationTokenRecord
-lazy from ottla.config.alter import ConfigOperation
-lazy from ottla.security.acl_checks import acl_problems
+lazy from ottla.common.config.alter import ConfigOperation
+lazy from ottla.common.security.acl_checks import acl_problems
 
 type Entries = Iterator[AuditEntry]
 

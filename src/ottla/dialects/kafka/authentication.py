@@ -11,7 +11,17 @@ from concurrent.futures import Future
 from enum import Enum, auto
 from typing import Final, cast
 
-from ottla.clock import Timer
+from ottla.common.clock import Timer
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import DecodeError, Message, TooManyElements, decode
+from ottla.common.protocol.connection import FrameReader
+from ottla.common.protocol.headers import RequestHeader, decode_request_header, encode_response_frame
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from ottla.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from ottla.common.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from ottla.common.security.sasl.exchange import Identity, Reply, ServerExchange
+from ottla.common.security.sasl.scram import HASHES
+from ottla.common.security.sasl.server import ServerMechanism
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.errors import CloseConnection, unsupported_request
 from ottla.dialects.kafka.responses import RequestContext
@@ -20,16 +30,6 @@ from ottla.dialects.kafka.session import KafkaSession
 from ottla.dialects.session import Channel, Part, Peer
 from ottla.dialects.work_queue import WorkQueue
 from ottla.errors import IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import DecodeError, Message, TooManyElements, decode
-from ottla.protocol.connection import FrameReader
-from ottla.protocol.headers import RequestHeader, decode_request_header, encode_response_frame
-from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
-from ottla.security.sasl.exchange import Identity, Reply, ServerExchange
-from ottla.security.sasl.scram import HASHES
-from ottla.security.sasl.server import ServerMechanism
 lazy from ottla.dialects.kafka.error_responses import error_response
 
 MIN_REAUTHENTICATION_SECONDS: Final = 1.0

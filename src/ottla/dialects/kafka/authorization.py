@@ -3,7 +3,7 @@
 from typing import Final
 
 from ottla.acls import CLUSTER_NAME, Operation, Resource
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.error_responses import error_response_in_steps
 from ottla.dialects.kafka.responses import HandlerResult, RequestContext

@@ -23,6 +23,9 @@ from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.cluster.control.leadership import BRIEF_WAIT_SECONDS, ClusterLeadership
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.produce import ProduceRequest
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.entries import (
     partition_fields,
@@ -35,9 +38,6 @@ from ottla.dialects.kafka.responses import HandlerResult, RequestContext, Settle
 from ottla.dialects.kafka.served_apis import SERVED_APIS, Awaited
 from ottla.engine import Ticket
 from ottla.errors import CoordinatorNotAvailable, KafkaError, NotLeaderOrFollower
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.produce import ProduceRequest
 
 STALL_FACTOR: Final = 2
 """Without a lease the wait is longer, because no other broker can do better while the database stalls."""

@@ -4,14 +4,14 @@ import logging
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.common.health.health import ProblemKind
+from ottla.common.health.retries import TaskRetries
+from ottla.common.protocol.connection import MAX_FRAME_BYTES, FrameReader, ReceiveBuffers
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import KafkaSession
 from ottla.dialects.session import Channel, Peer
-from ottla.health.health import ProblemKind
-from ottla.health.retries import TaskRetries
-from ottla.protocol.connection import MAX_FRAME_BYTES, FrameReader, ReceiveBuffers
 lazy from ottla.dialects.kafka.authorization import Authorization
 lazy from ottla.dialects.kafka.throttling import Throttling
 

@@ -5,10 +5,10 @@ from functools import cache
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.schema import StructType
 from ottla.model import ZERO_TOPIC_ID
-from ottla.protocol.apis import API
-from ottla.protocol.schema import StructType
 
 TOPIC_ARRAYS: Final = frozenset(
     {"topics", "topic_data", "topic_names", "topic_partitions", "v3_and_below_topics", "resources"}

@@ -8,6 +8,9 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, cast
 
 from ottla.broker.runtime.time_slices import Steps, run_to_completion
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.messages.alter_user_scram_credentials import AlterUserScramCredentialsResponse
+from ottla.common.protocol.schema import Field, Message, Struct, StructType
 from ottla.dialects.kafka.entries import (
     NUMBER_FIELDS,
     TOPIC_FIELDS,
@@ -15,9 +18,6 @@ from ottla.dialects.kafka.entries import (
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.errors import KafkaError
-from ottla.protocol.apis import API
-from ottla.protocol.messages.alter_user_scram_credentials import AlterUserScramCredentialsResponse
-from ottla.protocol.schema import Field, Message, Struct, StructType
 
 ENTRIES_PER_STEP: Final = 256
 

@@ -3,9 +3,9 @@
 import logging
 from typing import Final
 
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.headers import RequestHeader
 from ottla.errors import KafkaError, UnknownServerError
-from ottla.protocol.apis import API
-from ottla.protocol.headers import RequestHeader
 
 MAX_CLIENT_ID_CHARACTERS: Final = 255
 

@@ -7,9 +7,9 @@ from collections.abc import Generator, Iterator
 from typing import Any, Final
 
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.schema import StructType
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, Handler, HandlerResult, RequestContext, Settled
-from ottla.protocol.codec import Message
-from ottla.protocol.schema import StructType
 
 GROUP_FIELDS: Final = ("group_id", "groups", "group_ids", "groups_names")
 

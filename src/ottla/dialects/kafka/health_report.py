@@ -15,9 +15,9 @@ from typing import Final
 
 from ottla.acls import CLUSTER_NAME, Operation, Resource
 from ottla.broker.recent_losses import recent_losses
+from ottla.common.health.health import Problem
+from ottla.common.health.report import HealthReport, ReportedProblem
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.health.health import Problem
-from ottla.health.report import HealthReport, ReportedProblem
 from ottla.model import METADATA_TOPIC, TopicPartition
 
 MAX_ALIKE: Final = 20

@@ -2,12 +2,12 @@
 
 from typing import Final
 
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages import fetch, produce
 from ottla.dialects.kafka.handlers.fetch_encoding import LEADER_ERRORS, LEADER_FROM_VERSION, fetched_partitions
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.engine import BrokerEndpoint
 from ottla.errors import NotLeaderOrFollower
-from ottla.protocol.codec import Message
-from ottla.protocol.messages import fetch, produce
 
 PRODUCE_HINTS_FROM_VERSION: Final = 10
 

@@ -3,14 +3,14 @@
 from collections import deque
 from typing import Final, NamedTuple
 
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
+from ottla.common.protocol.schema import Message
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.request_stats import MAX_TEXT, ApiStats, ConnectionStats, FailedRequest
 from ottla.dialects.kafka.response_errors import response_errors
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import ERRORS, UnknownTopicOrPartition
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.schema import Message
 
 MAX_DISCONNECTED: Final = 100
 _API_VERSIONS: Final = int(ApiKey.API_VERSIONS)

@@ -3,9 +3,9 @@
 from typing import Final, NamedTuple, final
 
 from ottla.broker.runtime.histogram import Histogram
-from ottla.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.protocol.apis import API, ApiKey
 from ottla.errors import GroupIdNotFound, KafkaError
-from ottla.protocol.apis import API, ApiKey
 
 MAX_FAILURES: Final = 10
 """Distinct failures that are kept for each connection."""

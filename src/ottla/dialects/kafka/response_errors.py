@@ -3,13 +3,13 @@
 from typing import Any, Final, NamedTuple, cast, final
 
 from ottla.broker.broker import Broker
+from ottla.common.protocol.schema import EncodedArray, Message, StructType
 from ottla.dialects.kafka.entries import (
     partition_of,
     topic_of,
 )
 from ottla.dialects.kafka.handlers.fetch_encoding import TopicsEncoder
 from ottla.errors import KafkaError, MemberIdRequired, error_for_code
-from ottla.protocol.schema import EncodedArray, Message, StructType
 
 MAX_PER_CODE: Final = 20
 """Bounds the work for a response in which thousands of partitions failed alike."""

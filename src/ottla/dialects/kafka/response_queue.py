@@ -19,11 +19,11 @@ from collections.abc import Sequence
 from typing import cast, final
 
 from ottla.broker.runtime.response_memory import ResponseMemory
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.headers import encode_response_frame
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.responses import DeferredResponse, Response, Settled
 from ottla.dialects.session import Part
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.headers import encode_response_frame
 
 
 @final

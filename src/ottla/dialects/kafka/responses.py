@@ -15,9 +15,9 @@ from ottla.acls import CLUSTER_NAME, Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.authorizer import Authorizer
+from ottla.common.protocol.codec import Message
 from ottla.dialects.kafka.request_stats import ConnectionStats
 from ottla.dialects.session import Part, Peer
-from ottla.protocol.codec import Message
 
 if TYPE_CHECKING:
     from ottla.broker.security.quotas import ConnectionQuota

@@ -8,14 +8,14 @@ from functools import partial
 from importlib import import_module
 from typing import NamedTuple
 
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.api_versions import ApiVersionsResponse
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.group_requests import handle_when_loaded, names_groups
 from ottla.dialects.kafka.handlers import api_versions
 from ottla.dialects.kafka.responses import Handler
 from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.api_versions import ApiVersionsResponse
 
 
 class Route(NamedTuple):

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from ottla.acls import Operation as Op
 from ottla.acls import Resource
+from ottla.common.protocol.apis import ApiKey
 from ottla.dialects.kafka.permissions import Requirement, cluster, each, group
-from ottla.protocol.apis import ApiKey
 
 
 class Awaited(Enum):

@@ -114,7 +114,16 @@ from functools import partial
 from typing import Final, cast
 
 from ottla.broker.runtime.time_slices import LongWork, Steps
-from ottla.clock import Timer
+from ottla.common.clock import Timer
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.codec import DecodeError, Message, TooManyElements, decode, decode_in_steps
+from ottla.common.protocol.connection import FrameReader, InvalidFrame
+from ottla.common.protocol.headers import (
+    RequestHeader,
+    decode_request_header,
+    encode_response_frame,
+    encode_response_frame_in_steps,
+)
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.errors import CloseConnection, unsupported_request
 from ottla.dialects.kafka.handlers.fetch import serve_fetch
@@ -133,15 +142,6 @@ from ottla.dialects.kafka.router import Route, Router
 from ottla.dialects.request_memory import LARGE_REQUEST_BYTES, expected_size
 from ottla.dialects.session import Channel, Part
 from ottla.engine import Ticket
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import DecodeError, Message, TooManyElements, decode, decode_in_steps
-from ottla.protocol.connection import FrameReader, InvalidFrame
-from ottla.protocol.headers import (
-    RequestHeader,
-    decode_request_header,
-    encode_response_frame,
-    encode_response_frame_in_steps,
-)
 
 HELD_BYTES: Final = 64 * 1024
 """While the session waits, it stops reading the socket once more than this is buffered."""

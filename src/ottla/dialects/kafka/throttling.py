@@ -12,11 +12,11 @@ from typing import Final
 from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.security.quotas import PRODUCE, REQUEST_TIME, ConnectionQuota, QuotaManager
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.mirror_tag import find_payload
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.responses import RequestContext, Settled
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.codec import Message
-from ottla.protocol.mirror_tag import find_payload
 
 OVERHEAD_SECONDS: Final = 30e-6
 """An estimate of the time that a request takes outside its handler: socket calls, decoding and encoding."""

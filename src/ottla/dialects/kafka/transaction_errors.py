@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from ottla.common.protocol.apis import ApiKey
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import (
     ConcurrentTransactions,
@@ -17,7 +18,6 @@ from ottla.errors import (
     StaleMemberEpoch,
     TransactionAbortable,
 )
-from ottla.protocol.apis import ApiKey
 
 _FALLBACKS: Final[dict[tuple[int, type[KafkaError]], tuple[int, type[KafkaError]]]] = {
     (ApiKey.INIT_PRODUCER_ID, ProducerFenced): (4, InvalidProducerEpoch),

@@ -18,11 +18,11 @@ from ottla.broker.metadata.topic_names import check_not_internal
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.audit import log_change, topic_created
 from ottla.broker.security.authorizer import require_anonymous
+from ottla.common.records.builder import BatchBuilder
 from ottla.dialects.lite.codec import CreateTopic, Fetch, Offsets, Produce, Request, encode_values
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, MessageTooLarge, UnknownServerError
 from ottla.model import TopicPartition
-from ottla.records.builder import BatchBuilder
 
 VALUES_PER_STEP: Final = 256
 _OPERATIONS: Final = {

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from itertools import islice
 
 from ottla.acls import Operation
+from ottla.common.schemas.model import SchemaType
 from ottla.registry import names
 from ottla.registry.api.call import Call, parse_number
 from ottla.registry.api.views import TextResponse, describe, show
@@ -11,7 +12,6 @@ from ottla.registry.errors import ApiError, Code, SchemaNotFound
 from ottla.registry.lookup import context_of_id
 from ottla.registry.model import Json, Version
 from ottla.registry.storage.state import State, Versions
-from ottla.schemas.model import SchemaType
 
 
 async def list_types(call: Call) -> list[str]:

@@ -5,6 +5,7 @@ from functools import partial
 from typing import Final
 
 from ottla.acls import Operation
+from ottla.common.schemas.compatibility import Level
 from ottla.registry import deletion, names, policies
 from ottla.registry.api.call import Call, invalid_as, refuse_unsupported
 from ottla.registry.errors import ApiError, Code
@@ -12,7 +13,6 @@ from ottla.registry.model import Json, Mode
 from ottla.registry.policies import LEVEL, NORMALIZE, POLICY
 from ottla.registry.storage.records import field
 from ottla.registry.storage.state import State
-from ottla.schemas.compatibility import Level
 
 _UNSUPPORTED: Final = (
     "alias",

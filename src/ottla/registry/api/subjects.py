@@ -4,6 +4,8 @@ from functools import partial
 from typing import Final
 
 from ottla.acls import Operation
+from ottla.common.schemas.limits import MAX_REFERENCES
+from ottla.common.schemas.model import InvalidSchema, SchemaType
 from ottla.registry import deletion, metadata, names
 from ottla.registry.api.call import Call, invalid_as, refuse_unsupported
 from ottla.registry.api.views import TextResponse, show
@@ -13,8 +15,6 @@ from ottla.registry.model import Content, Json, Version
 from ottla.registry.registration import SchemaProposal
 from ottla.registry.storage.records import decode_references, field
 from ottla.registry.storage.state import State
-from ottla.schemas.limits import MAX_REFERENCES
-from ottla.schemas.model import InvalidSchema, SchemaType
 
 _UNSUPPORTED: Final = ("ruleSet", "schemaTagsToAdd", "schemaTagsToRemove")
 

@@ -2,11 +2,11 @@
 
 from dataclasses import asdict
 
+from ottla.common.schemas.model import SchemaType
 from ottla.registry.api.call import Call
 from ottla.registry.errors import ApiError, Code
 from ottla.registry.model import Content, Json, Version
 from ottla.registry.storage.state import State
-from ottla.schemas.model import SchemaType
 
 
 class TextResponse(str):

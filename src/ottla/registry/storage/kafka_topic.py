@@ -12,11 +12,16 @@ from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.list_offsets import list_offsets
 from ottla.client.requests.results import or_raise
 from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
-from ottla.clock import SystemClock
+from ottla.common.clock import SystemClock
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
 from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, RESTORE_TIME_ENTRY, IsolationLevel, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from ottla.registry.storage.topic import MAX_REPLICAS, READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, TopicChunk
 
 _PARTITION: Final = TopicPartition(TOPIC, 0)

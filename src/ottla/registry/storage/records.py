@@ -7,9 +7,9 @@ import json
 from dataclasses import asdict
 from typing import Any, Final, NamedTuple
 
+from ottla.common.schemas.model import Reference, SchemaType
+from ottla.common.schemas.wire import guid_of
 from ottla.registry.model import Content, Json, Version
-from ottla.schemas.model import Reference, SchemaType
-from ottla.schemas.wire import guid_of
 
 SCHEMA: Final = "SCHEMA"
 CONFIG: Final = "CONFIG"

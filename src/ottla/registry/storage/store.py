@@ -8,6 +8,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
+from ottla.common.records.reading import decode
 from ottla.errors import (
     DuplicateSequenceNumber,
     MessageTooLarge,
@@ -16,7 +17,6 @@ from ottla.errors import (
     TopicAlreadyExists,
 )
 from ottla.model import IsolationLevel
-from ottla.records.reading import decode
 from ottla.registry.errors import ApiError, Code, UnsuitableTopic
 from ottla.registry.storage.records import Change, retire_id
 from ottla.registry.storage.state import State

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
+from ottla.common.records.builder import BatchBuilder
 from ottla.model import FIRST_RESERVED_PRODUCER_ID, NO_LEADER_EPOCH, SCHEMAS_TOPIC
-from ottla.records.builder import BatchBuilder
 
 TOPIC: Final = SCHEMAS_TOPIC
 READ_BYTES: Final = 1024 * 1024

@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.storage.backup.files import CHUNK_BYTES, BackupFiles, check_space, read_chunks, write_chunks
 from ottla.storage.backup.manifest import StoredFile
 from ottla.storage.backup.request import Pausing

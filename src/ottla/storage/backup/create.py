@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing, suppress
 from typing import NamedTuple
 
 from ottla._version import __version__
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition, format_uuid
 from ottla.storage import inventory_stamp
 from ottla.storage.backup.copier import Copier

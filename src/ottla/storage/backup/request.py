@@ -4,7 +4,8 @@ from collections.abc import Generator
 from contextlib import suppress
 from typing import Final
 
-from ottla.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.system.random_ids import random_uuid
 from ottla.storage.backup.files import BackupError, BackupFiles
 from ottla.storage.backup.messages import (
     ANSWER_FILE,
@@ -18,7 +19,6 @@ from ottla.storage.backup.messages import (
 )
 from ottla.storage.fs.files import Lock
 from ottla.storage.logdir.directory import LOCK_FILE as BROKER_LOCK_FILE
-from ottla.system.random_ids import random_uuid
 
 type Pausing[T] = Generator[float, None, T]
 """Work that yields how many seconds to sleep, so that the simulation can run a broker in between."""

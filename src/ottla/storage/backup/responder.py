@@ -21,9 +21,10 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final, NamedTuple
 
-from ottla.clock import Clock, Timer, Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.retention_settings import format_retention
+from ottla.common.clock import Clock, Timer, Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.retention_settings import format_retention
+from ottla.common.system.random_ids import random_uuid
 from ottla.engine import Offload
 from ottla.storage.backup.cut import Survey, directory_key, find_unsettled
 from ottla.storage.backup.messages import (
@@ -41,7 +42,6 @@ from ottla.storage.backup.state import RETENTION_FILE
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.manager import LogManager
-from ottla.system.random_ids import random_uuid
 
 POLL_SECONDS = 1.0  # not `Final`: the simulation changes it
 HELD_POLL_SECONDS: Final = 0.05

@@ -1,7 +1,7 @@
 """The files that keep a broker from damaging a backup or a restored copy of it.
 
 `ottla-backup-state` says what a log directory is, unless it is an ordinary one. `.ottla-retention` has the record
-of `config/retention_settings.py`, because the properties file is not in a backup.
+of `common/config/retention_settings.py`, because the properties file is not in a backup.
 """
 
 import logging

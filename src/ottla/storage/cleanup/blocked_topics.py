@@ -7,11 +7,11 @@ report a refusal, so a Jafka client that writes to any other refused topic loses
 import logging
 from collections.abc import Mapping, Set
 
-from ottla.config.log_config import LogConfig
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.health.health import Health, Problem, ProblemKind, problem_of_topic
 from ottla.engine import UNLIMITED_BYTES
 from ottla.errors import OutOfSpace
-from ottla.health.health import Health, Problem, ProblemKind, problem_of_topic
 from ottla.model import TopicPartition
 from ottla.storage.cleanup.cap_rules import Holder
 from ottla.storage.log.context import LogContext

@@ -52,12 +52,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import CapSettings, keeps_for_ever, may_be_protected, may_delete_early
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.size_cap import CapSettings, keeps_for_ever, may_be_protected, may_delete_early
+from ottla.common.system.pauses import Pause
 from ottla.engine import ALL_FINISHED, DeletionReview
 from ottla.model import TopicPartition
 from ottla.storage.cleanup.retention import SegmentInfo, age_ms, find_expired
-from ottla.system.pauses import Pause
 
 MIN_SEGMENTS: Final = 10
 """An active segment is rolled at this fraction of the cap, so that one deletion does not take most of the data."""

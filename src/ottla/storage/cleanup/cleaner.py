@@ -14,11 +14,11 @@ from math import inf
 from operator import itemgetter
 from typing import Final, Protocol
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.health.retries import RETRY_SECONDS
 from ottla.errors import KafkaError
-from ottla.health.health import Problem, ProblemKind
-from ottla.health.retries import RETRY_SECONDS
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.compaction import CompactionPlan

@@ -8,11 +8,12 @@ through `compaction_filter`. `swap` installs the result.
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import CURRENT_MAGIC, MAGIC_AT, RecordBatch
+from ottla.common.records.filter import filter_batches, outlines
+from ottla.common.records.legacy import LegacyBatch, split_any, valid_bytes
+from ottla.common.system.system import share_gil
 from ottla.errors import KafkaStorageError
-from ottla.records.batch import CURRENT_MAGIC, MAGIC_AT, RecordBatch
-from ottla.records.filter import filter_batches, outlines
-from ottla.records.legacy import LegacyBatch, split_any, valid_bytes
 from ottla.storage.cleanup.compaction_filter import CleanedTransactions, CompactionFilter, last_records
 from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.fs.file_cache import OpenFiles
@@ -22,7 +23,6 @@ from ottla.storage.log.index import MAX_RELATIVE_OFFSET
 from ottla.storage.log.producer_state import decode_snapshot
 from ottla.storage.log.segment import LOG_OVERHEAD_BYTES, Segment
 from ottla.storage.log.txn_index import AbortedTxn, decode_aborted
-from ottla.system.system import share_gil
 
 READ_BYTES = 1 << 20  # not `Final`: the simulation lowers it
 STEP_BYTES = 4 << 20  # not `Final`: the simulation lowers it

@@ -15,12 +15,12 @@ from typing import Final, final
 
 from mypy_extensions import mypyc_attr
 
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.control import ControlType, marker_of
+from ottla.common.records.filter import BatchRetention
+from ottla.common.records.legacy import LegacyBatch
+from ottla.common.records.record import Record
 from ottla.errors import InvalidRecord
-from ottla.records.batch import RecordBatch
-from ottla.records.control import ControlType, marker_of
-from ottla.records.filter import BatchRetention
-from ottla.records.legacy import LegacyBatch
-from ottla.records.record import Record
 from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.log.producer_state import ProducerState
 from ottla.storage.log.txn_index import AbortedTxn, TransactionIndex

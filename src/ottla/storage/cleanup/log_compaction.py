@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+from ottla.common.system.pauses import extend_retention
 from ottla.storage.cleanup.compaction import Compaction, CompactionInput, CompactionPlan, InputSegment, WrittenSegment
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import CLEANED_SUFFIX
@@ -9,7 +10,6 @@ from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import encode_snapshot
 from ottla.storage.log.segment import Segment
 from ottla.storage.worker import Worker
-from ottla.system.pauses import extend_retention
 
 
 class CleanedGroup(NamedTuple):

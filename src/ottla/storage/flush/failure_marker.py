@@ -15,8 +15,8 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
-from ottla.health.health import Problem, ProblemKind
-from ottla.health.retries import Retries
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.health.retries import Retries
 from ottla.model import TopicPartition
 from ottla.storage.fs.file_names import FLUSH_FAILED_MARKER, LEADER_EPOCHS, PARTITION_METADATA
 from ottla.storage.fs.files import File, FileSystem, is_out_of_space

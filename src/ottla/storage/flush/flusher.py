@@ -33,16 +33,16 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
+from ottla.common.health.health import Health, Problem, ProblemKind
+from ottla.common.health.waits import OutsideWait
+from ottla.common.system.system import SyncNotStarted
 from ottla.engine import Offload, Sync
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health.health import Health, Problem, ProblemKind
-from ottla.health.waits import OutsideWait
 from ottla.model import METADATA_PARTITION, TopicPartition
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.file_names import log_directory_of
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
 from ottla.storage.fs.rename_lock import RenameLock
-from ottla.system.system import SyncNotStarted
 
 _log = logging.getLogger(__name__)
 

@@ -5,7 +5,7 @@ from contextlib import closing
 from posixpath import dirname
 from typing import Final, NamedTuple
 
-from ottla.clock import SystemClock
+from ottla.common.clock import SystemClock
 from ottla.storage.fs.file_names import TEMPORARY_SUFFIX
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.fs.read_only import OverlayFile, OverlayFileSystem

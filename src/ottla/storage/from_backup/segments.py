@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
 
+from ottla.common.records.batch import RecordBatch
 from ottla.model import NO_LEADER_EPOCH
-from ottla.records.batch import RecordBatch
 from ottla.storage.from_backup.mends import Mend, Ranges, Unusable, complement, intersect, join, require_equal
 from ottla.storage.fs.file_names import LEADER_EPOCHS, LOG_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem

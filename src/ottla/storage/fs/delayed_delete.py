@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Collection, Sequence
 from itertools import count
 
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
 

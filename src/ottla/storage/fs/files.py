@@ -14,10 +14,7 @@ from typing import Final, Protocol
 
 from mypy_extensions import mypyc_attr
 
-from ottla.storage.fs.file_names import directory_mode
-from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_directory, stat_target
-from ottla.storage.fs.locks import LocalLock, check_not_lost, hold_directory
-from ottla.system.system import (
+from ottla.common.system.system import (
     anonymous_file,
     boot_id,
     descriptor_limit,
@@ -30,6 +27,9 @@ from ottla.system.system import (
     sync_volume,
     try_lock,
 )
+from ottla.storage.fs.file_names import directory_mode
+from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_directory, stat_target
+from ottla.storage.fs.locks import LocalLock, check_not_lost, hold_directory
 
 _NEW_FILE_MODE: Final = 0o644
 _READ_ONLY_MODE: Final = 0o400

@@ -6,8 +6,8 @@ import stat
 from contextlib import suppress
 from typing import Final
 
+from ottla.common.system.system import sync_data, try_lock
 from ottla.storage.fs.file_names import is_log_file
-from ottla.system.system import sync_data, try_lock
 
 _COPY_BYTES: Final = 1 << 20
 _NO_SUCH_PATH: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG})

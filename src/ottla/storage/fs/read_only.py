@@ -13,7 +13,7 @@ import os
 from collections.abc import Sequence
 from typing import Protocol
 
-from ottla.clock import Clock, SystemClock
+from ottla.common.clock import Clock, SystemClock
 from ottla.storage.fs.files import File, LocalFile, LocalFileSystem, Lock
 
 

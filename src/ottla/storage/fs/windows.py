@@ -19,11 +19,11 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from threading import RLock
 from typing import Final
 
+from ottla.common.system import win32
+from ottla.common.system.system import SyncNotStarted, anonymous_file, boot_id, descriptor_limit
+from ottla.common.system.win32 import extended_path
 from ottla.storage.fs.file_names import directory_mode
 from ottla.storage.fs.links import remove_linked_directory, stat_target
-from ottla.system import win32
-from ottla.system.system import SyncNotStarted, anonymous_file, boot_id, descriptor_limit
-from ottla.system.win32 import extended_path
 
 RETRY_SECONDS: Final = (0.001, 0.004, 0.015, 0.03, 0.05, 0.1, 0.2, 0.2, 0.4, 0.5, 0.5)
 """The pauses between attempts to change a file that is in use."""

@@ -11,8 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.system.pauses import extend_retention
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import Flushable, FlushWork
@@ -24,7 +25,6 @@ from ottla.storage.log.corruption import CorruptLog
 from ottla.storage.log.failed_reads import report_failed_read
 from ottla.storage.log.pending_flush import NewFiles
 from ottla.storage.log.write_guard import WriteGuard
-from ottla.system.pauses import extend_retention
 
 _log = logging.getLogger(__name__)
 

@@ -11,7 +11,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.records.validation import ValidatedBatch
 from ottla.engine import (
     ALL_FINISHED,
     AbortedTransaction,
@@ -27,7 +29,6 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaError, KafkaStorageError, UnsupportedForMessageFormat
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,
     EARLIEST_TIMESTAMP,
@@ -41,7 +42,6 @@ from ottla.model import (
     TopicPartition,
     TxnMarker,
 )
-from ottla.records.validation import ValidatedBatch
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.file_names import LOG_SUFFIX, POSITIONS_NAME, file_offsets
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from ottla.common.records.jafka import ENTRY_BYTES, SIZE_BYTES
+from ottla.common.records.jafka_reading import Walked, count_records
 from ottla.errors import KafkaError
-from ottla.records.jafka import ENTRY_BYTES, SIZE_BYTES
-from ottla.records.jafka_reading import Walked, count_records
 from ottla.storage.fs.files import File
 from ottla.storage.jafka.segment import READ_BYTES, walk_file
 

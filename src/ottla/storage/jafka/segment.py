@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from ottla.records.jafka import SIZE_BYTES, entry_size
-from ottla.records.jafka_reading import Walked
+from ottla.common.records.jafka import SIZE_BYTES, entry_size
+from ottla.common.records.jafka_reading import Walked
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.file_names import JAFKA_SUFFIX, OFFSET_DIGITS, file_offsets
 from ottla.storage.fs.files import File, FileSystem

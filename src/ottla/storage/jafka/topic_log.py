@@ -21,7 +21,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.jafka import build_set, values_of
+from ottla.common.records.jafka_reading import Walked, count_records, fill_batch
 from ottla.engine import LogOffsets, ReadLimit, ReadResult, Ticket, TimestampOffset
 from ottla.errors import (
     CorruptMessage,
@@ -30,12 +35,7 @@ from ottla.errors import (
     KafkaStorageError,
     OffsetOutOfRange,
 )
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS, TopicPartition
-from ottla.records.batch import RecordBatch
-from ottla.records.builder import BatchBuilder
-from ottla.records.jafka import build_set, values_of
-from ottla.records.jafka_reading import Walked, count_records, fill_batch
 from ottla.storage.flush.failure_marker import rewrite_unflushed, write_again
 from ottla.storage.fs.files import is_out_of_space
 from ottla.storage.jafka.index import Flushed

@@ -5,9 +5,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from ottla.common.records.batch import HEADER_BYTES, RecordBatch
 from ottla.errors import KafkaError
 from ottla.model import TopicId, TopicPartition
-from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.storage.fs.file_names import LOG_SUFFIX
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.journal.layout import (

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import Final
 
+from ottla.common.system.random_ids import random_uuid
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
 from ottla.storage.fs.file_names import QUORUM_STATE
 from ottla.storage.fs.files import FileSystem
@@ -20,7 +21,6 @@ from ottla.storage.journal.layout import (
 )
 from ottla.storage.logdir import quorum_state
 from ottla.storage.logdir.directory import DELETE_SUFFIX, LocalLogDirectory
-from ottla.system.random_ids import random_uuid
 
 MIN_BYTES: Final = 32 * 1024
 NO_EPOCH: Final = -1

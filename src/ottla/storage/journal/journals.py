@@ -4,8 +4,8 @@ import logging
 from collections.abc import Callable
 from functools import partial
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.health.health import Problem, ProblemKind
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.file_names import PARTITION_METADATA

@@ -15,8 +15,8 @@ import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from ottla.common.records.crc32c import crc32c
 from ottla.model import TopicId, TopicPartition
-from ottla.records.crc32c import crc32c
 from ottla.storage.fs.files import File
 
 FILE_NAME: Final = "ottla-journal"

@@ -11,6 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from ottla.common.system.system import SyncNotStarted
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
 from ottla.storage.flush.failure_marker import mark_failed_flush, write_again
 from ottla.storage.fs.file_names import CUT_MARKER, DELETED_SUFFIX, LEADER_EPOCHS
@@ -30,7 +31,6 @@ from ottla.storage.journal.verdict import Age, EntryFacts, EntryVerdict, Found, 
 from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DirectoryError, LocalLogDirectory
 from ottla.storage.partitions.future_log import segment_bases
-from ottla.system.system import SyncNotStarted
 
 _log = logging.getLogger(__name__)
 

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ottla.health.health import Problem, ProblemKind
-from ottla.health.waits import OutsideWait
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.health.waits import OutsideWait
 from ottla.model import TopicId
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import IDLE, describe_sync

@@ -21,15 +21,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from ottla.clock import Clock
-from ottla.config.log_config import LogConfig
+from ottla.common.clock import Clock
+from ottla.common.config.log_config import LogConfig
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.control import ControlType, kraft_control_batch
 from ottla.engine import Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import METADATA_PARTITION, METADATA_TOPIC, AppendOrigin
-from ottla.records.batch import RecordBatch
-from ottla.records.builder import BatchBuilder
-from ottla.records.control import ControlType, kraft_control_batch
 from ottla.storage.fs.file_names import CUT_MARKER, FLUSH_FAILED_MARKER, QUORUM_STATE
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint, read_durable_offset

@@ -12,7 +12,7 @@ import struct
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from ottla.records.crc32c import crc32c
+from ottla.common.records.crc32c import crc32c
 from ottla.storage.fs.file_names import QUORUM_STATE, RECOVERY_POINT, SNAPSHOT_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem, is_out_of_descriptors
 from ottla.storage.logdir.quorum_state import CorruptQuorumState, read_quorum_state

@@ -9,8 +9,8 @@ from contextlib import closing
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from ottla.common.records.batch import HEADER_BYTES, RecordBatch, next_batch_size, size_from_front
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.records.batch import HEADER_BYTES, RecordBatch, next_batch_size, size_from_front
 from ottla.storage.fs.file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.kraft.snapshots import check_batches

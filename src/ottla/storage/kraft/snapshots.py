@@ -8,12 +8,12 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from ottla.common.records.batch import RecordBatch, split_batches
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.control import ControlType, kraft_control_batch
+from ottla.common.records.record import Record
 from ottla.engine import StateRecord
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.builder import BatchBuilder
-from ottla.records.control import ControlType, kraft_control_batch
-from ottla.records.record import Record
 from ottla.storage.fs.file_names import METADATA_SNAPSHOT_SUFFIX, OFFSET_DIGITS, TEMPORARY_SUFFIX
 from ottla.storage.fs.files import FileSystem
 

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
+from ottla.common.records.batch import HEADER_BYTES, RecordBatch
 from ottla.errors import KafkaStorageError
-from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.storage.fs.file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot

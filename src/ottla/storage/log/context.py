@@ -3,11 +3,13 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from ottla.clock import Clock
-from ottla.config.size_cap import CapSettings
+from ottla.common.clock import Clock
+from ottla.common.config.size_cap import CapSettings
+from ottla.common.health.health import Health
+from ottla.common.health.retries import Retries
+from ottla.common.system.pacer import Pacer
+from ottla.common.system.pauses import Pause
 from ottla.engine import Offload, RetentionGuard, Space
-from ottla.health.health import Health
-from ottla.health.retries import Retries
 from ottla.model import METADATA_PARTITION, TopicPartition
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
@@ -15,8 +17,6 @@ from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.guard_without_broker import GuardWithoutBroker
 from ottla.storage.log.hold import Hold
 from ottla.storage.log.index_cache import IndexCache
-from ottla.system.pacer import Pacer
-from ottla.system.pauses import Pause
 
 
 class LogContext:

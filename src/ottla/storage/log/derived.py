@@ -7,8 +7,8 @@ import logging
 from functools import partial
 from typing import Final
 
+from ottla.common.records.batch import HEADER_BYTES, RecordBatch
 from ottla.errors import KafkaError
-from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.storage.fs.file_names import OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, file_offsets
 from ottla.storage.log.boundaries import skip_deleted_batches
 from ottla.storage.log.loading import LoadingLog, write_if_space

@@ -2,8 +2,8 @@
 
 from contextlib import suppress
 
+from ottla.common.records.batch import RecordBatch
 from ottla.errors import KafkaError
-from ottla.records.batch import RecordBatch
 from ottla.storage.log.segment import Segment
 
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from posixpath import dirname
 
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.gaps import CLIENT_REMEDY, LOSS_REMEDY

@@ -11,9 +11,9 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
+from ottla.common.health.health import Health, Problem, ProblemKind
 from ottla.engine import ReadLimit, ReadResult
 from ottla.errors import CorruptMessage
-from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.log.corruption import REMEDY
 from ottla.storage.log.inventory import Damage, Loss

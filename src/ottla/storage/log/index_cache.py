@@ -10,7 +10,7 @@ from typing import Final
 from librt.strings import BytesWriter, read_i32_be, write_i32_be
 from mypy_extensions import i32, i64, mypyc_attr
 
-from ottla.records.crc32c import crc32c
+from ottla.common.records.crc32c import crc32c
 from ottla.storage.fs.files import FileSystem
 
 CAPACITY_BYTES = 16 << 20  # not `Final`: the simulation lowers it

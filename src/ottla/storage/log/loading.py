@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.flush.failure_marker import rewrite_unflushed
 from ottla.storage.fs.file_cache import OpenFiles

@@ -10,7 +10,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
+from ottla.common.records.validation import ValidatedBatch
+from ottla.common.system.pauses import Pause
 from ottla.engine import (
     AbortedTransaction,
     EpochEndOffset,
@@ -28,8 +31,6 @@ from ottla.model import (
     AppendOrigin,
     TopicPartition,
 )
-from ottla.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
-from ottla.records.validation import ValidatedBatch
 from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.file_names import LOG_SUFFIX, SNAPSHOT_SUFFIX
@@ -52,7 +53,6 @@ from ottla.storage.log.roll_limits import RollLimits
 from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.log.segment_list import SegmentList
 from ottla.storage.log.write_guard import WriteGuard
-from ottla.system.pauses import Pause
 
 _log = logging.getLogger(__name__)
 

@@ -2,9 +2,9 @@
 
 from contextlib import suppress
 
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.control import EndTransactionMarker, marker_of
 from ottla.model import AppendOrigin
-from ottla.records.batch import RecordBatch
-from ottla.records.control import EndTransactionMarker, marker_of
 from ottla.storage.log.producer_state import BatchMetadata, ProducedBatch, ProducerStates
 from ottla.storage.log.segment import Segment
 

@@ -23,7 +23,9 @@ from typing import Final, NamedTuple, final
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i16_be, write_i32_be, write_i64_be
 from mypy_extensions import mypyc_attr
 
-from ottla.clock import Clock
+from ottla.common.clock import Clock
+from ottla.common.records.control import ControlType, EndTransactionMarker
+from ottla.common.records.crc32c import crc32c
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidTxnState,
@@ -31,8 +33,6 @@ from ottla.errors import (
     TransactionCoordinatorFenced,
 )
 from ottla.model import NO_OFFSET, NO_PRODUCER_EPOCH, NO_SEQUENCE, NO_TIMESTAMP_MS, AppendOrigin
-from ottla.records.control import ControlType, EndTransactionMarker
-from ottla.records.crc32c import crc32c
 from ottla.storage.log.txn_index import AbortedTxn
 
 RETAINED_BATCHES: Final = 5

@@ -57,7 +57,7 @@ from contextlib import suppress
 from itertools import groupby
 from typing import NamedTuple
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.flush.failure_marker import mark_failed_flush, write_again, write_file_again

@@ -3,9 +3,9 @@
 import logging
 from contextlib import suppress
 
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.control import marker_of
 from ottla.errors import KafkaError
-from ottla.records.batch import RecordBatch
-from ottla.records.control import marker_of
 from ottla.storage.fs.file_names import LOG_SUFFIX
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.producer_append import apply_batch

@@ -13,9 +13,9 @@ import struct
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
+from ottla.common.records.batch import HEADER_BYTES
+from ottla.common.records.crc32c import crc32c
 from ottla.errors import KafkaStorageError
-from ottla.records.batch import HEADER_BYTES
-from ottla.records.crc32c import crc32c
 from ottla.storage.fs.file_names import RESUME_POINTS
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.producer_state import ProducerStates, decode_retained, encode_retained, encode_snapshot

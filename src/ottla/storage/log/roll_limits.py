@@ -2,10 +2,10 @@
 
 from typing import Final, final
 
-from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import CapSettings
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.size_cap import CapSettings
+from ottla.common.records.crc32c import crc32c
 from ottla.model import TopicPartition
-from ottla.records.crc32c import crc32c
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET
 from ottla.storage.log.segment import Segment
 

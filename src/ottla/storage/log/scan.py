@@ -52,9 +52,9 @@ from contextlib import closing, suppress
 from enum import Enum
 from typing import Final, NamedTuple
 
+from ottla.common.records.batch import HEADER_BYTES, KNOWN_ATTRIBUTE_BITS, LOG_OVERHEAD_BYTES, MIN_LENGTH, RecordBatch
+from ottla.common.records.legacy import LegacyBatch
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError
-from ottla.records.batch import HEADER_BYTES, KNOWN_ATTRIBUTE_BITS, LOG_OVERHEAD_BYTES, MIN_LENGTH, RecordBatch
-from ottla.records.legacy import LegacyBatch
 from ottla.storage.fs.file_names import LOG_SUFFIX
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET, is_relative_offset

@@ -12,11 +12,11 @@ from typing import Final, NamedTuple, final
 from librt.strings import read_i32_be, read_i64_be
 from mypy_extensions import mypyc_attr
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import BATCH_LENGTH_AT, LAST_OFFSET_DELTA_AT, MAGIC_AT, MAX_TIMESTAMP_AT
 from ottla.engine import ReadLimit, TimestampOffset
 from ottla.errors import KafkaStorageError
 from ottla.model import NO_TIMESTAMP_MS
-from ottla.records.batch import BATCH_LENGTH_AT, LAST_OFFSET_DELTA_AT, MAGIC_AT, MAX_TIMESTAMP_AT
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.file_names import (
     LOG_SUFFIX,

@@ -5,9 +5,9 @@ Functions raise `CorruptLog` before they change a segment, and `OSError`.
 
 import logging
 
-from ottla.health.health import Problem, ProblemKind
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.records.builder import empty_batch
 from ottla.model import METADATA_TOPIC, NO_TIMESTAMP_MS
-from ottla.records.builder import empty_batch
 from ottla.storage.log.boundaries import find_lost_marker
 from ottla.storage.log.corruption import save_removed
 from ottla.storage.log.crash import CrashDamage, Remains, TailFacts, TailVerdict, judge_tail

@@ -12,6 +12,9 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final
 
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.cursor import RecordCursor
+from ottla.common.records.legacy import LegacyBatch
 from ottla.engine import TimestampOffset
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,
@@ -24,9 +27,6 @@ from ottla.model import (
     NO_OFFSET,
     NO_TIMESTAMP_MS,
 )
-from ottla.records.batch import RecordBatch
-from ottla.records.cursor import RecordCursor
-from ottla.records.legacy import LegacyBatch
 from ottla.storage.log.index_cache import StaleIndex
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, ScanProgress, Segment

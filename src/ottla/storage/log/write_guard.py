@@ -14,9 +14,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.failure_marker import keep_marking
 from ottla.storage.fs.file_names import PROBE_NAME

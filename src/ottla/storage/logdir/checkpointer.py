@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol
 
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.health.retries import Retries
 from ottla.engine import Offload, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
-from ottla.health.retries import Retries
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.files import FileSystem, is_out_of_space

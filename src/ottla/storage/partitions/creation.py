@@ -9,8 +9,8 @@ import logging
 from functools import partial
 from typing import Final
 
+from ottla.common.health.health import Problem, ProblemKind
 from ottla.errors import UnknownTopicOrPartition
-from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.log.context import LogContext
 from ottla.storage.partitions.registry import PartitionRegistry

@@ -7,8 +7,8 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from ottla.config.log_config import LogConfig
-from ottla.config.topic_settings import JAFKA_FORMAT
+from ottla.common.config.log_config import LogConfig
+from ottla.common.config.topic_settings import JAFKA_FORMAT
 from ottla.errors import KafkaStorageError
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.fs.files import FileSystem

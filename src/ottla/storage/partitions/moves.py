@@ -15,12 +15,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.health.health import Problem, ProblemKind
+from ottla.common.health.retries import RETRY_SECONDS
+from ottla.common.system.random_ids import random_uuid
 from ottla.engine import FutureLogInfo, Ticket
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health.health import Problem, ProblemKind
-from ottla.health.retries import RETRY_SECONDS
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import FlushWork
@@ -39,7 +40,6 @@ from ottla.storage.partitions.future_log import (
     FutureLog,
     mark_complete,
 )
-from ottla.system.random_ids import random_uuid
 
 _log = logging.getLogger(__name__)
 

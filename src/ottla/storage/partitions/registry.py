@@ -10,8 +10,9 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.system.random_ids import random_uuid
 from ottla.errors import InvalidReplicaAssignment, KafkaStorageError, LogDirNotFound, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.fs.file_names import PARTITION_METADATA, is_log_file
@@ -34,7 +35,6 @@ from ottla.storage.partitions.location import (
     read_discarded,
     read_recovery_points,
 )
-from ottla.system.random_ids import random_uuid
 
 _log = logging.getLogger(__name__)
 

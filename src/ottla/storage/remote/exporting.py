@@ -4,9 +4,9 @@ import os
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from ottla.common.records.control import ControlType
 from ottla.engine import StateRecord
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
-from ottla.records.control import ControlType
 from ottla.storage.fs.file_names import PARTITION_METADATA, QUORUM_STATE
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.kraft.snapshots import ControlBodies, MetadataSnapshots, SnapshotId

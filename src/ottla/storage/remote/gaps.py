@@ -7,10 +7,10 @@ records would become visible or a transaction would stay open for ever, so abort
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple, Protocol
 
+from ottla.common.records.batch import RecordBatch, stamp
+from ottla.common.records.builder import empty_batch
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.model import NO_LEADER_EPOCH, ProducerIdentity
-from ottla.records.batch import RecordBatch, stamp
-from ottla.records.builder import empty_batch
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.fs.files import File
 from ottla.storage.log.producer_state import ProducerStates
 from ottla.storage.log.scan import Intact, SegmentScanner

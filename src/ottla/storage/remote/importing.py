@@ -5,11 +5,11 @@ from collections.abc import Generator
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
+from ottla.common.records.batch import RecordBatch
 from ottla.engine import ReadLimit, RecordLog
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicPartition
-from ottla.records.batch import RecordBatch
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.log.leader_epochs import LeaderEpochs

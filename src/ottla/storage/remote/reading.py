@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Iterable
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import AbortedTransaction, ReadLimit, TimestampOffset
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFile, LocalFileSystem

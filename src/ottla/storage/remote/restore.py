@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from ottla.clock import Clock
-from ottla.config.log_config import LogConfig
+from ottla.common.clock import Clock
+from ottla.common.config.log_config import LogConfig
 from ottla.engine import Offload
 from ottla.model import TopicPartition
 from ottla.storage.fs.file_cache import OpenFiles

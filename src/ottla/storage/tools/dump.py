@@ -8,11 +8,11 @@ dump of a log.
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.control import ControlType, control_type_of, marker_of
+from ottla.common.records.legacy import LegacyBatch
+from ottla.common.records.record import Record
 from ottla.errors import KafkaError
-from ottla.records.batch import RecordBatch
-from ottla.records.control import ControlType, control_type_of, marker_of
-from ottla.records.legacy import LegacyBatch
-from ottla.records.record import Record
 from ottla.storage.fs.file_names import (
     INVENTORY,
     LOG_SUFFIX,

@@ -9,8 +9,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from ottla.common.records.batch import BATCH_LENGTH_AT, CRC_AT, HEADER_BYTES, LOG_OVERHEAD_BYTES, RecordBatch
 from ottla.model import NO_LEADER_EPOCH
-from ottla.records.batch import BATCH_LENGTH_AT, CRC_AT, HEADER_BYTES, LOG_OVERHEAD_BYTES, RecordBatch
 from ottla.storage.fs.file_names import LOG_SUFFIX, TXN_INDEX_SUFFIX, file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.boundaries import ended_before

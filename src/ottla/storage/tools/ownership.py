@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
+from ottla.common.system.system import IS_WINDOWS
 from ottla.storage.fs.file_names import REMOVED_SUFFIX, is_log_file
 from ottla.storage.journal.file import UNAPPLIED_SUFFIX
 from ottla.storage.logdir.directory import BOOT_ID, LOCK_FILE, META_PROPERTIES
-from ottla.system.system import IS_WINDOWS
 
 _DIRECTORY_FILES: Final = (LOCK_FILE, META_PROPERTIES, BOOT_ID)
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from posixpath import dirname
 from typing import Final, NamedTuple
 
-from ottla.records.batch import RecordBatch
-from ottla.records.control import ControlType, marker_of
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.control import ControlType, marker_of
 from ottla.storage.byte_progress import Advance
 from ottla.storage.fs.file_names import (
     LEADER_EPOCHS,

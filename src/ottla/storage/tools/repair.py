@@ -9,7 +9,7 @@ the next record, instead of being told that its offset is out of range.
 
 from collections.abc import Collection
 
-from ottla.config.log_config import LogConfig
+from ottla.common.config.log_config import LogConfig
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.fs.file_names import (
     LOG_SUFFIX,

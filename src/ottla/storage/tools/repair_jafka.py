@@ -10,8 +10,8 @@ from contextlib import closing
 from itertools import pairwise
 from typing import Final
 
+from ottla.common.records.jafka import CODEC_BITS, ENTRY_BYTES, GZIP, SIZE_BYTES, build_set
 from ottla.errors import KafkaStorageError
-from ottla.records.jafka import CODEC_BITS, ENTRY_BYTES, GZIP, SIZE_BYTES, build_set
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.jafka.index import PositionIndex

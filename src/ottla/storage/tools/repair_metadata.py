@@ -9,8 +9,8 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from ottla.common.records.batch import RecordBatch
 from ottla.errors import KafkaStorageError
-from ottla.records.batch import RecordBatch
 from ottla.storage.fs.file_names import CUT_MARKER, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, QUORUM_STATE, TIME_INDEX_SUFFIX
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.recovery_point import read_durable_offset

@@ -10,9 +10,9 @@ from contextlib import closing
 from itertools import groupby
 from typing import NamedTuple
 
-from ottla.records.batch import CRC_AT, LOG_OVERHEAD_BYTES
-from ottla.records.builder import empty_batch
-from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.common.records.batch import CRC_AT, LOG_OVERHEAD_BYTES
+from ottla.common.records.builder import empty_batch
+from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.segments import describe_offsets
 from ottla.storage.log.corruption import copy_range, save_removed

@@ -12,13 +12,13 @@ from typing import Any, Final
 import fastavro
 import pyarrow as pa
 
-from ottla.schemas.avro.encoder import AvroEncoder
-from ottla.schemas.avro.logical import logical_type
-from ottla.schemas.avro.scalars import ValueForm, label, long_bytes
-from ottla.schemas.avro.schema import AvroSchema
-from ottla.schemas.avro.unions import RECORDS
-from ottla.schemas.json_text import compact
-from ottla.schemas.model import InvalidSchema, InvalidValue
+from ottla.common.schemas.avro.encoder import AvroEncoder
+from ottla.common.schemas.avro.logical import logical_type
+from ottla.common.schemas.avro.scalars import ValueForm, label, long_bytes
+from ottla.common.schemas.avro.schema import AvroSchema
+from ottla.common.schemas.avro.unions import RECORDS
+from ottla.common.schemas.json_text import compact
+from ottla.common.schemas.model import InvalidSchema, InvalidValue
 from ottla.search.connect_types import MAX_DIGITS
 from ottla.tables.columns import DECIMAL_DIGITS, JSON, NUMERAL, array_of
 from ottla.tables.errors import Path, Unfit

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from ottla.schemas.avro.logical import logical_type
+from ottla.common.schemas.avro.logical import logical_type
 from ottla.tables.formats.connect import LOGICAL_TYPES
 
 _UNITS: Final = {"millis": "ms", "micros": "us", "nanos": "ns"}

@@ -9,7 +9,7 @@ from typing import Any, Literal
 import pyarrow as pa
 
 from ottla.client.registry.client import RegistryClient
-from ottla.records.record import Headers, Record
+from ottla.common.records.record import Headers, Record
 from ottla.search.errors import Unexaminable
 from ottla.search.wrappers import split_envelope
 from ottla.tables.columns import NO_FIELDS, ReadAs, filled, mapped, merged, with_room

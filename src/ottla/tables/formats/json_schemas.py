@@ -10,7 +10,7 @@ from typing import Any, Final
 import pyarrow as pa
 from pyarrow import types
 
-from ottla.schemas.shapes import Kind, json_kinds, json_parts
+from ottla.common.schemas.shapes import Kind, json_kinds, json_parts
 from ottla.tables.columns import MAX_FIELDS
 from ottla.tables.formats.json_types import MAX_DEPTH, MAX_LEAVES, is_name
 

@@ -11,8 +11,8 @@ from typing import Any, Final
 import pyarrow as pa
 from pyarrow import types
 
-from ottla.schemas.floats import NOT_FINITE
-from ottla.schemas.json_text import Number, exact
+from ottla.common.schemas.floats import NOT_FINITE
+from ottla.common.schemas.json_text import Number, exact
 from ottla.tables.columns import JSON, MAX_FIELDS, decimal_for, leaves_of, merged
 
 MAX_DEPTH: Final = 16

@@ -15,8 +15,8 @@ import pyarrow.compute as pc
 import pyarrow.json
 from pyarrow import types
 
-from ottla.schemas.iso_times import parse_iso
-from ottla.schemas.json_text import Number, bounded_number, compact, exact, is_numeral, load_value, shown
+from ottla.common.schemas.iso_times import parse_iso
+from ottla.common.schemas.json_text import Number, bounded_number, compact, exact, is_numeral, load_value, shown
 from ottla.tables.columns import JSON, NO_COLUMN, NUMERAL, ReadAs, array_of, replaced
 from ottla.tables.errors import Path, TableError, Unfit
 from ottla.tables.formats.json_types import EXACT_INTEGERS, MAX_LEAVES, NOT_FINITE_NAMES, Inference, bounded, is_double

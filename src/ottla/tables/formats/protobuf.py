@@ -9,9 +9,9 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, EncodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from ottla.schemas.json_text import compact
-from ottla.schemas.model import InvalidSchema
-from ottla.schemas.protobuf.values import DURATION, TIMESTAMP, WELL_KNOWN, WRAPPERS, map_entry, read_message
+from ottla.common.schemas.json_text import compact
+from ottla.common.schemas.model import InvalidSchema
+from ottla.common.schemas.protobuf.values import DURATION, TIMESTAMP, WELL_KNOWN, WRAPPERS, map_entry, read_message
 from ottla.tables.columns import JSON, array_of
 from ottla.tables.errors import Unfit
 from ottla.tables.formats.json_types import MAX_DEPTH

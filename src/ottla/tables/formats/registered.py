@@ -9,13 +9,13 @@ import pyarrow as pa
 from ottla.client.registry.client import RegistryClient, load_schema, unless_missing
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
 from ottla.client.runtime.loop_thread import shared_loop
-from ottla.records.record import Headers
-from ottla.schemas.model import InvalidSchema, SchemaType
+from ottla.common.records.record import Headers
+from ottla.common.schemas.model import InvalidSchema, SchemaType
 from ottla.tables.errors import Unfit
 from ottla.tables.extra import require_extra
 from ottla.tables.formats.json_schemas import declared_type
 from ottla.tables.formats.readers import FormatReader, PlainReader, TypedReader
-lazy from ottla.schemas.protobuf.indexes import read_indexes
+lazy from ottla.common.schemas.protobuf.indexes import read_indexes
 lazy from ottla.tables.formats.avro import AvroReader
 lazy from ottla.tables.formats.protobuf import ProtobufReader
 

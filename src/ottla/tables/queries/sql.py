@@ -17,7 +17,7 @@ import duckdb
 import pyarrow as pa
 from pyarrow import types
 
-from ottla.inputs.doubts import doubt
+from ottla.common.inputs.doubts import doubt
 from ottla.tables.columns import JSON, NO_FIELDS, replaced
 from ottla.tables.errors import Path, RecordMismatch, TableError
 from ottla.tables.queries.refusals import explained

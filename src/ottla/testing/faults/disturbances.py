@@ -11,16 +11,16 @@ from functools import partial
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.common.protocol.messages.produce import ProduceRequest, ProduceResponse
+from ottla.common.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
+from ottla.common.records.batch import HEADER_BYTES, RecordBatch
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.entries import topic_of
 from ottla.dialects.kafka.group_requests import handle_when_loaded
 from ottla.dialects.kafka.responses import Handler, RequestContext, Settled
 from ottla.errors import KafkaError, NotEnoughReplicasAfterAppend
 from ottla.model import SCHEMAS_TOPIC, TopicPartition
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
-from ottla.protocol.messages.produce import ProduceRequest, ProduceResponse
-from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
-from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.testing.coordinators import expel, is_member
 from ottla.testing.disturbance_names import EXPLANATIONS, LOST_ACK, LOST_COMMIT
 from ottla.testing.error_log import quoted

@@ -8,6 +8,11 @@ from typing import Final
 from ottla.broker.broker import Broker
 from ottla.broker.fetch.plan import NOT_SENT, FetchEntry
 from ottla.broker.partition import PartitionRead, unknown_read
+from ottla.common.protocol.codec import decode, encode
+from ottla.common.protocol.messages.fetch import FetchRequest, FetchResponse
+from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseTopic
+from ottla.common.protocol.messages.produce import PartitionProduceResponse, ProduceRequest, ProduceResponse
+from ottla.common.protocol.schema import Message
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.entries import (
     TOPIC_ARRAYS,
@@ -27,11 +32,6 @@ from ottla.errors import (
     RebootstrapRequired,
 )
 from ottla.model import TopicPartition
-from ottla.protocol.codec import decode, encode
-from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseTopic
-from ottla.protocol.messages.produce import PartitionProduceResponse, ProduceRequest, ProduceResponse
-from ottla.protocol.schema import Message
 from ottla.testing.faults.patches import Patch
 from ottla.testing.faults.targets import (
     EVERYTHING,

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
+from ottla.common.protocol.schema import Message
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.protocol.schema import Message
 
 type Patch = Callable[[Any], None]
 """Changes a handler's response in place."""

@@ -3,16 +3,16 @@
 from functools import partial
 from typing import Any, Final
 
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.common.protocol.messages.list_groups import ListGroupsResponse
+from ottla.common.protocol.messages.list_transactions import ListTransactionsResponse
+from ottla.common.protocol.schema import Message
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.group_requests import GROUP_FIELDS
 from ottla.dialects.kafka.handlers.find_coordinator import TRANSACTION
 from ottla.errors import NotCoordinator
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
-from ottla.protocol.messages.list_groups import ListGroupsResponse
-from ottla.protocol.messages.list_transactions import ListTransactionsResponse
-from ottla.protocol.schema import Message
 from ottla.testing.faults.groups import fail_entries
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.nodes.topology import CoordinatorKey, NodeTopology

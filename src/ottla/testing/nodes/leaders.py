@@ -10,8 +10,8 @@ from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.partition_records import change_record
 from ottla.broker.metadata.records import BrokerRegistrationChangeRecord, MetadataRecord
 from ottla.broker.metadata.registration import BrokerIdentity, registration_record
+from ottla.common.system.random_ids import random_uuid
 from ottla.model import TopicPartition
-from ottla.system.random_ids import random_uuid
 from ottla.testing.nodes.topology import NodeTopology
 
 

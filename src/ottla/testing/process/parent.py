@@ -19,8 +19,8 @@ from ottla.testing.process.parent_clock import serve_clock
 from ottla.testing.process.surroundings import current_environment
 
 if sys.platform == "win32":
-    from ottla.system.win32 import WindowsProcess as Process
-    from ottla.system.win32 import socket_pair
+    from ottla.common.system.win32 import WindowsProcess as Process
+    from ottla.common.system.win32 import socket_pair
 else:
     from ottla.testing.process.posix import PosixProcess as Process
     from ottla.testing.process.posix import socket_pair

@@ -1,4 +1,4 @@
-"""Starts a child process and passes sockets to it, on Linux and macOS. `ottla.system.win32` has the same interface.
+"""Starts a child process and passes sockets to it, on Linux and macOS. `common/system/win32.py` does so on Windows.
 
 The parent's side uses `posix` and `_socket`, because a test may have patched `os`, `socket` or `subprocess`.
 """

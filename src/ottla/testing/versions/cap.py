@@ -4,13 +4,13 @@ from collections.abc import Mapping
 from copy import copy
 from typing import Final
 
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.errors import unsupported_request
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla.testing.api_names import find_api
 from ottla.testing.versions.releases import release_versions
 

@@ -13,6 +13,7 @@ from ottla.broker.groups.classic.group import (
 )
 from ottla.broker.groups.classic.requests import AssignmentProtocol
 from ottla.broker.groups.group import MemberClaim
+from ottla.common.protocol.internal.group_records import GroupMetadataValue
 from ottla.errors import (
     FencedInstanceId,
     IllegalGeneration,
@@ -21,7 +22,6 @@ from ottla.errors import (
     RebalanceInProgress,
     UnknownMemberId,
 )
-from ottla.protocol.internal.group_records import GroupMetadataValue
 from tests.broker.groups.harness import subscription
 
 EMPTY, PREPARING, COMPLETING, STABLE, DEAD = ClassicState

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ottla.common.protocol.internal.group_records import GroupMetadataValue
 from ottla.errors import (
     FencedInstanceId,
     GroupMaxSizeReached,
@@ -16,7 +17,6 @@ from ottla.errors import (
     RebalanceInProgress,
     UnknownMemberId,
 )
-from ottla.protocol.internal.group_records import GroupMetadataValue
 from tests.broker.groups.harness import GroupHarness, Member, subscription
 
 

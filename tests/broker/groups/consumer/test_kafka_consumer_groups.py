@@ -14,12 +14,12 @@ from ottla.broker.groups.consumer.describe import AssignedTopic
 from ottla.broker.groups.coordinator import GroupCoordinator
 from ottla.broker.groups.shard import encode_group_record
 from ottla.broker.metadata.records import FeatureLevelRecord, TopicRecord
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.current_config import CurrentConfig
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.protocol.internal.framing import CoordinatorRecord, decode_group_record
 from ottla.engine import Shard, StateRecord
 from ottla.model import OFFSETS_TOPIC, parse_uuid
-from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record
 from ottla.storage.state_store import LocalStateStore
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.groups.harness import load_shards, shard_services

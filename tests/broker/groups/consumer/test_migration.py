@@ -6,6 +6,13 @@ from ottla.broker.groups.classic.group import ClassicState
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.modern.ownership import GroupState
 from ottla.broker.groups.offsets import OffsetToCommit
+from ottla.common.protocol.internal.consumer_protocol import (
+    ConsumerProtocolAssignment,
+    ConsumerProtocolAssignmentTopicPartition,
+    ConsumerProtocolSubscription,
+    ConsumerProtocolSubscriptionTopicPartition,
+)
+from ottla.common.protocol.internal.framing import decode_versioned, encode_versioned
 from ottla.errors import (
     FencedInstanceId,
     GroupIdNotFound,
@@ -17,13 +24,6 @@ from ottla.errors import (
     UnknownMemberId,
 )
 from ottla.model import TopicPartition
-from ottla.protocol.internal.consumer_protocol import (
-    ConsumerProtocolAssignment,
-    ConsumerProtocolAssignmentTopicPartition,
-    ConsumerProtocolSubscription,
-    ConsumerProtocolSubscriptionTopicPartition,
-)
-from ottla.protocol.internal.framing import decode_versioned, encode_versioned
 from tests.broker.groups.consumer_harness import ConsumerHarness
 from tests.broker.groups.harness import Member, subscription
 from tests.support.turns import start

@@ -10,6 +10,8 @@ import pytest
 
 from ottla.broker.groups.streams.status import StatusCode
 from ottla.client import Admin
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla.common.protocol.messages.streams_group_heartbeat import Endpoint, KeyValue, TaskIds, TaskOffset
 from ottla.errors import (
     FencedInstanceId,
     FencedMemberEpoch,
@@ -24,8 +26,6 @@ from ottla.errors import (
     UnsupportedVersion,
 )
 from ottla.model import TopicPartition
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.streams_group_heartbeat import Endpoint, KeyValue, TaskIds, TaskOffset
 from ottla.testing.clock import ManualClock
 from tests.support.streams import NO_DELAYS, NO_TASKS, Member, describe, names, prepare, settle, subtopology, topology
 from tests.support.wire import on_broker, open_broker

@@ -7,8 +7,8 @@ from ottla.broker.groups.streams import layout
 from ottla.broker.groups.streams.status import StatusCode
 from ottla.client import Admin
 from ottla.client.admin.configs import ConfigResource
+from ottla.common.protocol.messages.streams_group_heartbeat import CopartitionGroup, Subtopology, TopicInfo, Topology
 from ottla.errors import GroupIdNotFound, InvalidRequest, StreamsInvalidTopology, TopicAuthorizationFailed
-from ottla.protocol.messages.streams_group_heartbeat import CopartitionGroup, Subtopology, TopicInfo, Topology
 from tests.support.streams import NO_DELAYS, Member, describe, prepare, settle, subtopology, topology
 from tests.support.wire import on_broker
 

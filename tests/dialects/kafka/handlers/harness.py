@@ -8,13 +8,13 @@ from ottla.broker.broker import Broker
 from ottla.broker.local_peers import LocalPeers
 from ottla.broker.membership import LocalMembership
 from ottla.broker.metadata.registration import format_records
-from ottla.clock import Timers
+from ottla.common.clock import Timers
+from ottla.common.protocol.codec import decode, encode
+from ottla.common.protocol.messages.fetch import FetchResponse
+from ottla.common.protocol.messages.metadata import MetadataResponse
+from ottla.common.protocol.schema import Message
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.dialects.session import Peer
-from ottla.protocol.codec import decode, encode
-from ottla.protocol.messages.fetch import FetchResponse
-from ottla.protocol.messages.metadata import MetadataResponse
-from ottla.protocol.schema import Message
 from ottla.storage.state_store import LocalStateStore
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import MemoryStore, start

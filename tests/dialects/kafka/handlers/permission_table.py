@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ottla.acls import Resource
-from ottla.config.resource_type import ResourceType
-from ottla.config.topic_settings import MIRROR
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.topic_settings import MIRROR
 from tests.support.batches import batch
 from tests.support.streams import subtopology, topology
 

@@ -10,7 +10,50 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.add_raft_voter import AddRaftVoterRequest
+from ottla.common.protocol.messages.alter_client_quotas import (
+    AlterClientQuotasRequest,
+    AlterClientQuotasRequestEntryData,
+    EntityData,
+    OpData,
+)
+from ottla.common.protocol.messages.alter_partition_reassignments import (
+    AlterPartitionReassignmentsRequest,
+    ReassignablePartition,
+    ReassignableTopic,
+)
+from ottla.common.protocol.messages.alter_replica_log_dirs import (
+    AlterReplicaLogDir,
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirTopic,
+)
+from ottla.common.protocol.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+    ScramCredentialUpsertion,
+)
+from ottla.common.protocol.messages.create_acls import AclCreation, CreateAclsRequest
+from ottla.common.protocol.messages.create_delegation_token import CreateDelegationTokenRequest
+from ottla.common.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
+from ottla.common.protocol.messages.describe_acls import DescribeAclsRequest
+from ottla.common.protocol.messages.describe_client_quotas import ComponentData, DescribeClientQuotasRequest
+from ottla.common.protocol.messages.describe_log_dirs import DescribableLogDirTopic, DescribeLogDirsRequest
+from ottla.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from ottla.common.protocol.messages.describe_quorum import (
+    DescribeQuorumRequest,
+    DescribeQuorumRequestPartitionData,
+    DescribeQuorumRequestTopicData,
+)
+from ottla.common.protocol.messages.describe_user_scram_credentials import DescribeUserScramCredentialsRequest
+from ottla.common.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from ottla.common.protocol.messages.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest
+from ottla.common.protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
+from ottla.common.protocol.messages.push_telemetry import PushTelemetryRequest
+from ottla.common.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
+from ottla.common.protocol.messages.unregister_broker import UnregisterBrokerRequest
+from ottla.common.protocol.messages.unregister_controller import UnregisterControllerRequest
+from ottla.common.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.handlers import (
     acls,
@@ -39,49 +82,6 @@ from ottla.dialects.kafka.router import Router
 from ottla.dialects.session import Peer
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicPartition, format_uuid
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.add_raft_voter import AddRaftVoterRequest
-from ottla.protocol.messages.alter_client_quotas import (
-    AlterClientQuotasRequest,
-    AlterClientQuotasRequestEntryData,
-    EntityData,
-    OpData,
-)
-from ottla.protocol.messages.alter_partition_reassignments import (
-    AlterPartitionReassignmentsRequest,
-    ReassignablePartition,
-    ReassignableTopic,
-)
-from ottla.protocol.messages.alter_replica_log_dirs import (
-    AlterReplicaLogDir,
-    AlterReplicaLogDirsRequest,
-    AlterReplicaLogDirTopic,
-)
-from ottla.protocol.messages.alter_user_scram_credentials import (
-    AlterUserScramCredentialsRequest,
-    ScramCredentialUpsertion,
-)
-from ottla.protocol.messages.create_acls import AclCreation, CreateAclsRequest
-from ottla.protocol.messages.create_delegation_token import CreateDelegationTokenRequest
-from ottla.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
-from ottla.protocol.messages.describe_acls import DescribeAclsRequest
-from ottla.protocol.messages.describe_client_quotas import ComponentData, DescribeClientQuotasRequest
-from ottla.protocol.messages.describe_log_dirs import DescribableLogDirTopic, DescribeLogDirsRequest
-from ottla.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from ottla.protocol.messages.describe_quorum import (
-    DescribeQuorumRequest,
-    DescribeQuorumRequestPartitionData,
-    DescribeQuorumRequestTopicData,
-)
-from ottla.protocol.messages.describe_user_scram_credentials import DescribeUserScramCredentialsRequest
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
-from ottla.protocol.messages.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest
-from ottla.protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
-from ottla.protocol.messages.push_telemetry import PushTelemetryRequest
-from ottla.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
-from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
-from ottla.protocol.messages.unregister_controller import UnregisterControllerRequest
-from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla.testing.cluster import running_broker
 from tests.broker.harness import batch
 from tests.dialects.kafka.handlers.harness import LISTENER, HandlerHarness

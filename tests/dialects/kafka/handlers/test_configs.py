@@ -7,20 +7,20 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.metadata.create_topics import TopicSpec
+from ottla.common.protocol.messages import alter_configs as replacing
+from ottla.common.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla.common.protocol.messages.incremental_alter_configs import (
+    AlterableConfig,
+    AlterConfigsResource,
+    IncrementalAlterConfigsRequest,
+)
+from ottla.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
 from ottla.dialects.kafka.handlers import (
     alter_configs,
     describe_configs,
     incremental_alter_configs,
     list_config_resources,
 )
-from ottla.protocol.messages import alter_configs as replacing
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
-from ottla.protocol.messages.incremental_alter_configs import (
-    AlterableConfig,
-    AlterConfigsResource,
-    IncrementalAlterConfigsRequest,
-)
-from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 TOPIC, BROKER, LOGGER, METRICS, GROUP = 2, 4, 8, 16, 32

@@ -8,8 +8,12 @@ from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.common.protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+)
 from ottla.dialects.kafka.handlers import delete_records
-from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import make_batch
 from tests.support.turns import start

@@ -8,6 +8,28 @@ from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.metadata.update_features import FeatureUpdate
 from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.common.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from ottla.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla.common.protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
+from ottla.common.protocol.messages.leave_group import LeaveGroupRequest
+from ottla.common.protocol.messages.list_groups import ListGroupsRequest
+from ottla.common.protocol.messages.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+    OffsetCommitResponse,
+)
+from ottla.common.protocol.messages.offset_delete import OffsetDeleteRequest
+from ottla.common.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopic,
+    OffsetFetchRequestTopics,
+)
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from ottla.dialects.kafka.handlers import (
     consumer_group_describe,
     delete_groups,
@@ -25,28 +47,6 @@ from ottla.dialects.kafka.handlers import (
 from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, Settled
 from ottla.errors import NotCoordinator
-from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
-from ottla.protocol.messages.leave_group import LeaveGroupRequest
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.messages.offset_commit import (
-    OffsetCommitRequest,
-    OffsetCommitRequestPartition,
-    OffsetCommitRequestTopic,
-    OffsetCommitResponse,
-)
-from ottla.protocol.messages.offset_delete import OffsetDeleteRequest
-from ottla.protocol.messages.offset_fetch import (
-    OffsetFetchRequest,
-    OffsetFetchRequestGroup,
-    OffsetFetchRequestTopic,
-    OffsetFetchRequestTopics,
-)
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.turns import finish
 

@@ -4,9 +4,9 @@ import pytest
 
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
+from ottla.common.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
+from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.dialects.kafka.handlers import create_partitions, metadata, metadata_cache
-from ottla.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
-from ottla.protocol.messages.metadata import MetadataRequest
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.broker.metadata.create_topics import TopicSpec
+from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla.common.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from ottla.dialects.kafka.handlers import fetch, list_offsets
 from ottla.dialects.kafka.pending_rows import PendingRows
 from ottla.engine import Pending, Ticket
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 LATEST = -1

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.records.batch import BATCH_LENGTH_AT, MAGIC_AT
-from ottla.records.compression import Codec
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla.common.records.batch import BATCH_LENGTH_AT, MAGIC_AT
+from ottla.common.records.compression import Codec
 from ottla.testing.cluster import running_broker
 from tests.dialects.kafka import conversation
 from tests.dialects.kafka.handlers.harness import HandlerHarness

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from ottla.dialects.kafka.handlers import create_partitions, create_topics, delete_topics
-from ottla.errors import KafkaStorageError
-from ottla.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
-from ottla.protocol.messages.create_topics import (
+from ottla.common.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
+from ottla.common.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla.dialects.kafka.handlers import create_partitions, create_topics, delete_topics
+from ottla.errors import KafkaStorageError
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.turns import start
 

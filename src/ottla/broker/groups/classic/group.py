@@ -24,6 +24,11 @@ from ottla.broker.groups.classic.requests import (
 from ottla.broker.groups.group import GroupType, MemberClaim
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.runtime.deadlines import Deadline
+from ottla.common.protocol.codec import decode
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
+from ottla.common.protocol.internal.framing import INT16_BYTES, CoordinatorRecord
+from ottla.common.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue, MemberMetadata
+from ottla.common.protocol.primitives import DecodeError
 from ottla.errors import (
     FencedInstanceId,
     IllegalGeneration,
@@ -33,11 +38,6 @@ from ottla.errors import (
     RebalanceInProgress,
     UnknownMemberId,
 )
-from ottla.protocol.codec import decode
-from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
-from ottla.protocol.internal.framing import INT16_BYTES, CoordinatorRecord
-from ottla.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue, MemberMetadata
-from ottla.protocol.primitives import DecodeError
 
 CONSUMER_PROTOCOL_TYPE: Final = "consumer"
 VALUE_VERSION: Final = 3

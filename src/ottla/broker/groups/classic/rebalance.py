@@ -33,8 +33,11 @@ from ottla.broker.groups.classic.requests import (
 from ottla.broker.groups.member_log import NEW_MEMBER, TIMEOUTS, log_join, log_leave, log_mismatch, replacing
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.runtime.deadlines import Deadline
-from ottla.clock import Clock
-from ottla.config.current_config import CurrentConfig
+from ottla.common.clock import Clock
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue
+from ottla.common.system.pauses import Pause
 from ottla.errors import (
     GroupMaxSizeReached,
     InconsistentGroupProtocol,
@@ -43,9 +46,6 @@ from ottla.errors import (
     RebalanceInProgress,
     UnknownMemberId,
 )
-from ottla.protocol.internal.framing import CoordinatorRecord
-from ottla.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue
-from ottla.system.pauses import Pause
 
 _log = logging.getLogger(__name__)
 

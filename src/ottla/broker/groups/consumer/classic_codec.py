@@ -3,14 +3,14 @@
 from ottla.broker.groups.assignors import Assignment
 from ottla.broker.groups.consumer.member import by_topic, of_topics
 from ottla.broker.groups.group_topics import GroupTopics
-from ottla.errors import UnsupportedVersion
-from ottla.protocol.internal.consumer_protocol import (
+from ottla.common.protocol.internal.consumer_protocol import (
     ConsumerProtocolAssignment,
     ConsumerProtocolAssignmentTopicPartition,
     ConsumerProtocolSubscription,
 )
-from ottla.protocol.internal.framing import INT16_BYTES, decode_versioned, encode_versioned
-from ottla.protocol.primitives import DecodeError
+from ottla.common.protocol.internal.framing import INT16_BYTES, decode_versioned, encode_versioned
+from ottla.common.protocol.primitives import DecodeError
+from ottla.errors import UnsupportedVersion
 
 
 def decode_subscription(data: bytes) -> ConsumerProtocolSubscription:

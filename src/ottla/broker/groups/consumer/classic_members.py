@@ -33,6 +33,7 @@ from ottla.broker.groups.modern.member import MemberState
 from ottla.broker.groups.modern.membership import take_over_instance
 from ottla.broker.groups.modern.targets import is_assignment_due
 from ottla.broker.groups.shard import GroupShard
+from ottla.common.protocol.primitives import DecodeError
 from ottla.errors import (
     FencedInstanceId,
     IllegalGeneration,
@@ -42,7 +43,6 @@ from ottla.errors import (
     RebalanceInProgress,
     UnknownMemberId,
 )
-from ottla.protocol.primitives import DecodeError
 
 
 class ClassicMembers:

@@ -18,9 +18,8 @@ from ottla.broker.groups.modern.member import VALUE_VERSION
 from ottla.broker.groups.modern.ownership import OwnerGroup
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.groups.shard import tombstone
-from ottla.model import TopicId
-from ottla.protocol.internal.framing import CoordinatorRecord
-from ottla.protocol.internal.group_records import (
+from ottla.common.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal.group_records import (
     ConsumerGroupCurrentMemberAssignmentKey,
     ConsumerGroupMemberMetadataKey,
     ConsumerGroupMetadataKey,
@@ -34,6 +33,7 @@ from ottla.protocol.internal.group_records import (
     ConsumerGroupTargetAssignmentMetadataValue,
     TopicPartition,
 )
+from ottla.model import TopicId
 
 PROTOCOL_TYPE: Final = "consumer"
 

@@ -8,9 +8,8 @@ from ottla.broker.groups.assignors import Assignment, TopicIdPartition, partitio
 from ottla.broker.groups.classic.requests import AssignmentProtocol
 from ottla.broker.groups.modern.member import VALUE_VERSION, MemberState
 from ottla.broker.groups.modern.ownership import Owner
-from ottla.model import TopicId
-from ottla.protocol.internal.framing import CoordinatorRecord
-from ottla.protocol.internal.group_records import (
+from ottla.common.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal.group_records import (
     ClassicMemberMetadata,
     ClassicProtocol,
     ConsumerGroupCurrentMemberAssignmentKey,
@@ -19,6 +18,7 @@ from ottla.protocol.internal.group_records import (
     ConsumerGroupMemberMetadataValue,
     TopicPartitions,
 )
+from ottla.model import TopicId
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,9 +17,9 @@ from ottla.broker.groups.consumer.classic_codec import (
 from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
 from ottla.broker.groups.consumer.member import ClassicMetadata, ConsumerMember, of_topics
 from ottla.broker.groups.group_topics import GroupTopics
+from ottla.common.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.primitives import DecodeError
 from ottla.errors import GroupIdNotFound
-from ottla.protocol.internal.framing import CoordinatorRecord
-from ottla.protocol.primitives import DecodeError
 
 UPGRADING: Final = frozenset({"upgrade", "bidirectional"})
 DOWNGRADING: Final = frozenset({"downgrade", "bidirectional"})

@@ -33,9 +33,9 @@ from ottla.broker.groups.modern.member import JOIN_EPOCH, MemberState
 from ottla.broker.groups.modern.membership import leave
 from ottla.broker.groups.modern.service import ModernProtocol
 from ottla.broker.groups.shard import GroupShard
+from ottla.common.protocol.internal.framing import CoordinatorRecord
 from ottla.errors import GroupIdNotFound, KafkaError, RebalanceInProgress
 from ottla.model import format_uuid
-from ottla.protocol.internal.framing import CoordinatorRecord
 
 _log = logging.getLogger(__name__)
 

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from ottla.broker.patterns import compile_pattern
-from ottla.protocol.internal.framing import CoordinatorRecord
-from ottla.protocol.internal.group_records import (
+from ottla.common.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal.group_records import (
     ConsumerGroupRegularExpressionKey,
     ConsumerGroupRegularExpressionValue,
 )

@@ -6,8 +6,8 @@ from typing import Any
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.modern.group import NEVER, ModernGroup
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.internal.framing import CoordinatorRecord
 from ottla.errors import GroupMaxSizeReached
-from ottla.protocol.internal.framing import CoordinatorRecord
 
 type Targets = dict[str, frozenset[Any]]
 """The partitions or tasks of a target assignment, by member id."""

@@ -13,8 +13,8 @@ from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.member_log import NEW_MEMBER, replacing
 from ottla.broker.groups.modern.member import ModernMember
 from ottla.broker.groups.shard import tombstone
+from ottla.common.protocol.internal.framing import CoordinatorRecord
 from ottla.errors import FencedInstanceId, NonEmptyGroup, UnknownMemberId
-from ottla.protocol.internal.framing import CoordinatorRecord
 
 FIRST_EPOCH: Final = 1
 """The epoch of a new group; member epoch 0 is reserved for joining."""

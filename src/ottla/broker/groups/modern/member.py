@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final, Self
 
-from ottla.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal.framing import CoordinatorRecord
 
 JOIN_EPOCH: Final = 0
 """Sent to join; also a member's epoch before its first assignment."""

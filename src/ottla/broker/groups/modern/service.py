@@ -16,8 +16,8 @@ from ottla.broker.groups.modern.member import MemberState, ModernMember
 from ottla.broker.groups.modern.targets import assign_in_background
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.runtime.deadlines import Deadline
+from ottla.common.protocol.internal.framing import CoordinatorRecord
 from ottla.errors import GroupIdNotFound
-from ottla.protocol.internal.framing import CoordinatorRecord
 
 
 @dataclass(slots=True)

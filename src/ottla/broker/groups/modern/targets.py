@@ -14,7 +14,7 @@ from ottla.broker.groups.modern.draft import ComputeTargets, Draft, Targets
 from ottla.broker.groups.modern.group import FIRST_EPOCH, ModernGroup
 from ottla.broker.groups.shard import GroupShard, encode_group_record
 from ottla.broker.runtime.time_slices import Steps, run_to_completion
-from ottla.clock import Clock
+from ottla.common.clock import Clock
 from ottla.engine import StateRecord
 from ottla.errors import KafkaError
 

@@ -13,10 +13,10 @@ from ottla.broker.groups.modern.group import ModernGroup, RecordKeys
 from ottla.broker.groups.modern.member import VALUE_VERSION, ModernMember
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.groups.shard import tombstone
+from ottla.common.protocol.internal import share_group_records as stored
+from ottla.common.protocol.internal.framing import CoordinatorRecord
 from ottla.errors import GroupIdNotFound
 from ottla.model import TopicId
-from ottla.protocol.internal import share_group_records as stored
-from ottla.protocol.internal.framing import CoordinatorRecord
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

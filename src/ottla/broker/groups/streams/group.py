@@ -19,8 +19,8 @@ from ottla.broker.groups.streams.layout import Layout
 from ottla.broker.groups.streams.member import NO_TOPOLOGY_EPOCH, StreamsMember
 from ottla.broker.groups.streams.tasks import Task, TaskOffsets, read_tasks, task_rows
 from ottla.broker.groups.streams.topology import Topology
-from ottla.protocol.internal import streams_group_records as stored
-from ottla.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal import streams_group_records as stored
+from ottla.common.protocol.internal.framing import CoordinatorRecord
 
 NO_TOPOLOGY: Final = Topology(stored.StreamsGroupTopologyValue(epoch=NO_TOPOLOGY_EPOCH))
 

@@ -11,9 +11,9 @@ from typing import Final
 from ottla.broker.groups.streams.status import StatusCode, StreamsStatus, summarize
 from ottla.broker.groups.streams.topology import DERIVED, Topology
 from ottla.broker.metadata.create_topics import USE_DEFAULT, TopicSpec
+from ottla.common.protocol.internal.streams_group_records import Subtopology, TopicInfo
+from ottla.common.records.hashing import java_string_hash
 from ottla.errors import StreamsInvalidTopology
-from ottla.protocol.internal.streams_group_records import Subtopology, TopicInfo
-from ottla.records.hashing import java_string_hash
 
 MAX_TASKS: Final = 20_000
 

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 from ottla.broker.groups.modern.member import VALUE_VERSION, MemberState
 from ottla.broker.groups.modern.ownership import Owner
 from ottla.broker.groups.streams.tasks import Role, Task, read_tasks, task_rows, tasks_of
-from ottla.protocol.internal import streams_group_records as stored
-from ottla.protocol.internal.framing import CoordinatorRecord
+from ottla.common.protocol.internal import streams_group_records as stored
+from ottla.common.protocol.internal.framing import CoordinatorRecord
 
 NO_TOPOLOGY_EPOCH: Final = -1
 

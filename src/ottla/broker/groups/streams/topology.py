@@ -3,8 +3,8 @@
 from typing import Final
 
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, is_legal_topic_name
+from ottla.common.protocol.internal.streams_group_records import StreamsGroupTopologyValue, Subtopology
 from ottla.errors import InvalidRequest, StreamsInvalidTopology
-from ottla.protocol.internal.streams_group_records import StreamsGroupTopologyValue, Subtopology
 
 DERIVED: Final = 0
 """The partition count or replication factor of an internal topic that leaves the choice to the broker."""

@@ -19,8 +19,8 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import run, warn
 from ottla.client.requests.positions import END, READ_FROM, START, Anchor, Position, Use, check_order
-from ottla.clock import SystemClock
-from ottla.inputs.doubts import doubt
+from ottla.common.clock import SystemClock
+from ottla.common.inputs.doubts import doubt
 from ottla.model import IsolationLevel
 lazy from ottla.cli.commands.consume.decoding import Registry, SchemaDecoder
 lazy from ottla.cli.commands.consume.group import GroupReader
@@ -33,7 +33,7 @@ lazy from ottla.cli.common.local_proto import load_messages
 lazy from ottla.cli.common.schema_registry import registry_client
 lazy from ottla.client.consumer.fetch_settings import FetchSettings
 lazy from ottla.client.group.membership import GroupSettings
-lazy from ottla.config.offset_reset import OffsetReset
+lazy from ottla.common.config.offset_reset import OffsetReset
 lazy from ottla.search.errors import SearchError
 lazy from ottla.search.filtering import RecordFilter
 

@@ -9,10 +9,10 @@ from ottla.cli.common.output import warn
 from ottla.client.registry.client import RegistryClient, context_prefix
 from ottla.client.registry.decoder import NO_SCHEMA_ID, RecordDecoder, explain, explain_at_once
 from ottla.client.registry.errors import RegistryError
-from ottla.inputs.json_lines import Explained, json_field
+from ottla.common.inputs.json_lines import Explained, json_field
+from ottla.common.records.record import Headers, Record
+from ottla.common.schemas.model import InvalidValue, SchemaType
 from ottla.model import TopicPartition
-from ottla.records.record import Headers, Record
-from ottla.schemas.model import InvalidValue, SchemaType
 from ottla.search.decoding import may_name_schema
 from ottla.search.parts import Part
 lazy from ottla.cli.common.local_proto import LocalMessage

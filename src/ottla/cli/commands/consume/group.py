@@ -21,7 +21,7 @@ from ottla.client.consumer.poller import LAST_COMMIT_ATTEMPTS
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.requests.positions import Anchor
-from ottla.clock import real_monotonic
+from ottla.common.clock import real_monotonic
 from ottla.errors import (
     CorruptMessage,
     FencedMemberEpoch,

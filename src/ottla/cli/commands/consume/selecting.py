@@ -6,9 +6,9 @@ from collections.abc import Coroutine, Sequence
 from typing import Any, Final, NamedTuple
 
 from ottla.cli.common.output import FAILED, Refused, count_text, say_error, warn
-from ottla.inputs.doubts import Doubt, doubt
+from ottla.common.inputs.doubts import Doubt, doubt
+from ottla.common.records.record import Record
 from ottla.model import TopicPartition
-from ottla.records.record import Record
 from ottla.search.errors import Unexaminable
 from ottla.search.unexamined import Unexamined, UnexaminedRecord
 lazy from ottla.cli.commands.consume.decoding import SchemaDecoder

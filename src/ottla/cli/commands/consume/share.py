@@ -15,9 +15,9 @@ from ottla.client.admin.admin import Admin
 from ottla.client.errors import LockLost
 from ottla.client.share.consumer import DEFAULT_MAX_RECORDS, ShareConsumer
 from ottla.client.share.records import ShareRecord
+from ottla.common.records.record import Record
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.records.record import Record
 
 POLL_MS: Final = 500
 

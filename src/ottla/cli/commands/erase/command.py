@@ -10,7 +10,7 @@ import click
 
 from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, run, say, say_error, warn
-from ottla.inputs.doubts import is_strict
+from ottla.common.inputs.doubts import is_strict
 lazy from ottla.cli.commands.erase.erasure import Erasure
 lazy from ottla.cli.commands.erase.keys import MAX_SIMILAR, Keys, key_name
 lazy from ottla.cli.commands.erase.likeness import key_text

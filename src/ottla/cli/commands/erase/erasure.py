@@ -23,11 +23,11 @@ from ottla.client.admin.topic_settings import source_in
 from ottla.client.network.metadata import PartitionInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.requests.results import or_raise
-from ottla.config.erasure_mark import ROLL_MS
-from ottla.config.values import INT64_MAX
+from ottla.common.config.erasure_mark import ROLL_MS
+from ottla.common.config.values import INT64_MAX
+from ottla.common.inputs.times import ExactTime
+from ottla.common.inputs.wording import some
 from ottla.errors import InvalidTimestamp, KafkaError
-from ottla.inputs.times import ExactTime
-from ottla.inputs.wording import some
 from ottla.mirror.model import wall_ms
 from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition

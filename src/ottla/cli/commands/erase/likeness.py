@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from enum import IntEnum, auto
 
-from ottla.schemas.wire import unframe
+from ottla.common.schemas.wire import unframe
 
 type _Path = tuple[str | int, ...]
 

@@ -10,11 +10,11 @@ from collections.abc import AsyncIterator, Callable
 from ottla.cli.commands.erase.keys import Keys
 from ottla.client.requests.results import or_raise
 from ottla.client.requests.single_fetch import records_of
+from ottla.common.records.batch import RecordBatch
+from ottla.common.records.legacy import LegacyBatch, split_any
 from ottla.errors import CorruptMessage, OffsetOutOfRange
 from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition
-from ottla.records.batch import RecordBatch
-from ottla.records.legacy import LegacyBatch, split_any
 
 
 class Scan:

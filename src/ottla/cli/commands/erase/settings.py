@@ -16,7 +16,7 @@ from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.controller import only
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import OffsetAndMetadata, fetch_offsets
-from ottla.config.erasure_mark import (
+from ottla.common.config.erasure_mark import (
     GROUP_PREFIX,
     JITTER,
     MAX_LAG,
@@ -28,7 +28,7 @@ from ottla.config.erasure_mark import (
     is_temporary,
     temporary_names,
 )
-from ottla.config.topic_settings import EAGER_COMPACTION
+from ottla.common.config.topic_settings import EAGER_COMPACTION
 from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, InvalidConfig, InvalidRequest, PolicyViolation
 from ottla.mirror.side import Side
 from ottla.model import NO_OFFSET, TopicPartition

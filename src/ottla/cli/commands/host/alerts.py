@@ -15,10 +15,10 @@ from typing import Final
 from ottla.cli.commands.host.machine import SETTINGS, HostFile, Machine
 from ottla.cli.commands.host.mail import Mail, find_own_name
 from ottla.cli.common.output import Refused, say, warn
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.https import uses_https
-from ottla.config.properties import read_properties
-from ottla.system.addresses import format_address
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.https import uses_https
+from ottla.common.config.properties import read_properties
+from ottla.common.system.addresses import format_address
 from ottla.web.listening import parse_address, reachable_host
 
 SERVICES: Final = ("prometheus", "prometheus-alertmanager")

@@ -18,11 +18,11 @@ from ottla.cli.commands.host.machine import (
     Machine,
 )
 from ottla.cli.common.output import Refused, say
-from ottla.config.properties import format_properties
-from ottla.config.size_cap import SINGLE_CAP
-from ottla.config.topic_settings import REQUIRED_GROUPS
-from ottla.security.tls.stores import TRUSTSTORE_LOCATION
-from ottla.system.addresses import format_address
+from ottla.common.config.properties import format_properties
+from ottla.common.config.size_cap import SINGLE_CAP
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.security.tls.stores import TRUSTSTORE_LOCATION
+from ottla.common.system.addresses import format_address
 
 _PORT: Final = 9092
 _HOW_TO_CHANGE: Final = (

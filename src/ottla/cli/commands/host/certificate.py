@@ -10,13 +10,13 @@ from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_USE
 from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT, renewal_script
 from ottla.cli.common.output import Refused, say, warn
 from ottla.client.config.properties import merge_properties
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.files import read_text
-from ottla.config.values import ConfigError
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.files import read_text
+from ottla.common.config.values import ConfigError
+from ottla.common.security.tls.contexts import client_context
+from ottla.common.security.tls.stores import CHAIN_LOCATION, KEY_LOCATION, TRUSTSTORE_LOCATION, load_key_store
+from ottla.common.security.tls.trial import find_rejection
 from ottla.engines.host_name import local_host_name
-from ottla.security.tls.contexts import client_context
-from ottla.security.tls.stores import CHAIN_LOCATION, KEY_LOCATION, TRUSTSTORE_LOCATION, load_key_store
-from ottla.security.tls.trial import find_rejection
 
 AUTHORITY: Final = "/etc/ottla/ca.pem"
 _CERTBOT: Final = "/etc/letsencrypt"

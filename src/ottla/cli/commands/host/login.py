@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 
 from ottla.cli.commands.host.machine import ADMIN_LOGIN, PROGRAM, Machine
 from ottla.cli.common.output import say
-from ottla.inputs.doubts import doubt
-from ottla.system.addresses import format_address
+from ottla.common.inputs.doubts import doubt
+from ottla.common.system.addresses import format_address
 
 _ANY_NAME: Final = ("--use-bootstrap-address", "-X", "ssl.endpoint.identification.algorithm=none")
 

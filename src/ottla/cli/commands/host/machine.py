@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 from ottla.cli.common.output import Refused, say, warn
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
-from ottla.config.properties import read_properties
+from ottla.common.config.properties import read_properties
+from ottla.common.system.whole_files import replacing
 from ottla.storage.backup.files import LocalBackupFiles
 from ottla.storage.logdir.directory import META_PROPERTIES
 from ottla.storage.partitions.registry import directory_paths
-from ottla.system.whole_files import replacing
 
 SETTINGS: Final = "/etc/ottla/server.properties"
 ADMIN_LOGIN: Final = "/etc/ottla/admin.properties"

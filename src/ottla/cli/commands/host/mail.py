@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ottla.cli.common.output import Refused, Unreachable
-from ottla.security.tls.contexts import client_context
-from ottla.system.addresses import is_loopback_address
+from ottla.common.security.tls.contexts import client_context
+from ottla.common.system.addresses import is_loopback_address
 from ottla.web.listening import parse_address
 
 _TLS_PORT: Final = 465

@@ -7,7 +7,7 @@ from typing import Final
 from ottla.cli.commands.host.machine import Machine
 from ottla.cli.commands.host.repository import ENVIRONMENT_FILE, Repository
 from ottla.cli.common.output import Refused, say, warn
-from ottla.config.properties import read_properties
+from ottla.common.config.properties import read_properties
 from ottla.storage.logdir.directory import META_PROPERTIES
 
 _TIMER: Final = "ottla-backup.timer"

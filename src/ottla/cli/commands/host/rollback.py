@@ -15,7 +15,7 @@ from ottla.broker.metadata.restore_mark import NO_BROKER
 from ottla.broker.metadata.state import MetadataState
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
 from ottla.engines.expected_logs import read_metadata
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.partitions.registry import directory_paths

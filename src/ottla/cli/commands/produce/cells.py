@@ -16,12 +16,12 @@ from typing import Any, Final, NamedTuple
 
 lazy from pydantic_core import SchemaValidator
 
-from ottla.inputs.doubts import Doubt
-from ottla.inputs.times import ExactTime, is_plausible_field
-from ottla.schemas.iso_times import parse_iso
-from ottla.schemas.json_text import bounded_number, exact, is_numeral, load_value, shown
-from ottla.schemas.numerals import plain_numeral
-from ottla.schemas.shapes import Kind, Shape
+from ottla.common.inputs.doubts import Doubt
+from ottla.common.inputs.times import ExactTime, is_plausible_field
+from ottla.common.schemas.iso_times import parse_iso
+from ottla.common.schemas.json_text import bounded_number, exact, is_numeral, load_value, shown
+from ottla.common.schemas.numerals import plain_numeral
+from ottla.common.schemas.shapes import Kind, Shape
 
 _BOOLEANS: Final = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 _ONLY_TEXT: Final[list[Kind]] = [Kind.TEXT, Kind.TEXT | Kind.NULL, Kind(0)]

@@ -14,9 +14,9 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from ottla.cli.common.output import Refused, count_text
-from ottla.inputs.doubts import doubt
-from ottla.inputs.mistakes import Mistake
-from ottla.inputs.wording import shortened
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.inputs.wording import shortened
 
 SAMPLE_ROWS: Final = 50
 """How many rows are examined."""

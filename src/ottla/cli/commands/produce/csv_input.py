@@ -21,8 +21,8 @@ from ottla.cli.commands.produce.options import CsvOptions
 from ottla.cli.commands.produce.record_columns import check_record_columns
 from ottla.cli.common.input_lines import read_text_lines, with_start
 from ottla.cli.common.output import Refused, count_text, say
-from ottla.inputs.doubts import Doubt, doubt
-from ottla.inputs.mistakes import Mistake
+from ottla.common.inputs.doubts import Doubt, doubt
+from ottla.common.inputs.mistakes import Mistake
 
 ROW_LABEL: Final = "row_label"
 """The name of a first column that has none in the header, which is how pandas and R write their row labels."""

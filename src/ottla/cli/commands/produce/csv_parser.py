@@ -14,10 +14,10 @@ from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line
 from ottla.cli.commands.produce.options import CsvOptions
 from ottla.cli.common.input_lines import too_large
 from ottla.cli.common.output import Refused
-from ottla.config.values import INT32_MAX
+from ottla.common.config.values import INT32_MAX
+from ottla.common.inputs.doubts import Doubt, doubt
+from ottla.common.inputs.mistakes import Mistake
 from ottla.errors import MessageTooLarge
-from ottla.inputs.doubts import Doubt, doubt
-from ottla.inputs.mistakes import Mistake
 
 SEPARATORS: Final = ",;\t|"
 

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from ottla.schemas.numerals import DECIMAL_MARKS, plain_numeral
+from ottla.common.schemas.numerals import DECIMAL_MARKS, plain_numeral
 
 _LABEL: Final = re.compile(
     r"(?i)(grand |sub-?)?(all|total(s|e|es|t)?|totaal|sum(a|me|ma)?|som(a|me)?|(ins)?gesamt(summe)?|celkem|razem"

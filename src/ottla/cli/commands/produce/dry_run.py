@@ -10,8 +10,8 @@ from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.cli.commands.produce.sending import TopicSender
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import DONE, count_text, print_json, print_line, say
-from ottla.inputs.json_lines import json_field
-from ottla.inputs.wording import shortened
+from ottla.common.inputs.json_lines import json_field
+from ottla.common.inputs.wording import shortened
 
 _SHOWN_CHARACTERS: Final = 1000
 

@@ -22,12 +22,12 @@ from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.registry.pydantic_models.model_types import models_of
 from ottla.client.registry.serializers import Encoding, RegistrySerializer, declaration_of
-from ottla.inputs.doubts import Doubt, doubt
-from ottla.inputs.mistakes import Mistake
-from ottla.schemas.json_text import shown
-from ottla.schemas.model import ABSENT, InvalidValue, ParsedSchema, SchemaType
-from ottla.schemas.shapes import Kind, Shape, shape_of
-from ottla.schemas.wire import frame
+from ottla.common.inputs.doubts import Doubt, doubt
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.schemas.json_text import shown
+from ottla.common.schemas.model import ABSENT, InvalidValue, ParsedSchema, SchemaType
+from ottla.common.schemas.shapes import Kind, Shape, shape_of
+from ottla.common.schemas.wire import frame
 lazy from ottla.cli.commands.produce.model_check import read_back, with_decimals
 
 _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from pathlib import PurePath
 from typing import Final
 
-from ottla.inputs.doubts import doubt
-from ottla.inputs.mistakes import Mistake
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.mistakes import Mistake
 
 _FORMS: Final = {".csv": "csv", ".tsv": "csv", ".parquet": "parquet"}
 

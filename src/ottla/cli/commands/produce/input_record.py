@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from ottla.records.record import Headers
+from ottla.common.records.record import Headers
 
 RUN_RECORDS: Final = 1000
 """Converting a record can be slow, so signals are handled after this many."""

@@ -11,8 +11,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from ottla.inputs.doubts import doubt
-from ottla.inputs.mistakes import Mistake
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.mistakes import Mistake
 
 _ARRAY_OF_OBJECTS: Final = re.compile(rb'\s*\[\s*(\{\s*("|$)|$)')
 """A line of a log, such as `[main] started`, does not match."""

@@ -9,16 +9,16 @@ from uuid import UUID
 from ottla.cli.commands.produce.input_record import InputRecord
 from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
 from ottla.cli.common.output import Refused
-from ottla.config.values import INT32_MAX
-from ottla.inputs.doubts import doubt
-from ottla.inputs.mistakes import Mistake
-from ottla.inputs.times import doubt_about
+from ottla.common.config.values import INT32_MAX
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.inputs.times import doubt_about
+from ottla.common.records.record import Headers
+from ottla.common.schemas.json_keys import Repeating
+from ottla.common.schemas.json_text import InvalidJson, Number, compact, load_value
+from ottla.common.schemas.model import SchemaType
+from ottla.common.schemas.wire import unframe
 from ottla.model import NO_TIMESTAMP_MS
-from ottla.records.record import Headers
-from ottla.schemas.json_keys import Repeating
-from ottla.schemas.json_text import InvalidJson, Number, compact, load_value
-from ottla.schemas.model import SchemaType
-from ottla.schemas.wire import unframe
 
 _RECORD_FIELDS: Final = frozenset(
     {"key", "key_base64", "value", "value_base64", "headers", "timestamp_ms", "topic", "partition", "offset"}

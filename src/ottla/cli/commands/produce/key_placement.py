@@ -16,12 +16,12 @@ from typing import Final
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.client.admin.admin import Admin
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.records.hashing import partition_for_key
+from ottla.common.schemas.json_text import shown
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import doubt
-from ottla.inputs.mistakes import Mistake
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.hashing import partition_for_key
-from ottla.schemas.json_text import shown
 from ottla.search.fetching import Ranges, log_ranges, read_ranges
 
 SAMPLED_OFFSETS: Final = 2000

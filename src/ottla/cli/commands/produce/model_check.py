@@ -23,8 +23,8 @@ from ottla.client.registry.pydantic_models.model_types import classes_of, models
 from ottla.client.registry.pydantic_models.reader import ModelReader
 from ottla.client.registry.pydantic_models.writer import ModelWriter
 from ottla.client.runtime.foreign_errors import format_error
-from ottla.schemas.model import InvalidValue
-from ottla.schemas.shapes import Kind, Shape
+from ottla.common.schemas.model import InvalidValue
+from ottla.common.schemas.shapes import Kind, Shape
 
 
 def read_back(model: Model, title: str | None, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:

@@ -18,10 +18,10 @@ from ottla.cli.commands.produce.input_record import InputRecord
 from ottla.cli.commands.produce.record_columns import check_record_columns
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import Refused
-from ottla.inputs.doubts import doubt, only_warning
-from ottla.inputs.mistakes import Mistake
-from ottla.inputs.times import IMPLAUSIBLE
-from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
+from ottla.common.inputs.doubts import doubt, only_warning
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.inputs.times import IMPLAUSIBLE
+from ottla.common.schemas.wire import KEY_HEADER, VALUE_HEADER
 from ottla.tables.errors import Unfit
 from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RECORD_COLUMNS, RESERVED
 from ottla.tables.printing import Spelling, json_texts

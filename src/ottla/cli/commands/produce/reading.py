@@ -18,10 +18,10 @@ from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.input_lines import read_lines, read_whole, with_start
 from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused, count_text
+from ottla.common.inputs.doubts import Doubt, doubt
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.records.record import Headers
 from ottla.errors import MessageTooLarge
-from ottla.inputs.doubts import Doubt, doubt
-from ottla.inputs.mistakes import Mistake
-from ottla.records.record import Headers
 lazy from ottla.cli.commands.produce.csv_input import CsvRows, read_rows
 lazy from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
 lazy from ottla.cli.commands.produce.parquet_input import ParquetInput

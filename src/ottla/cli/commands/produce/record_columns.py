@@ -3,8 +3,8 @@
 import shlex
 from collections.abc import Collection, Sequence
 
-from ottla.inputs.doubts import doubt
-from ottla.inputs.mistakes import Mistake
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.mistakes import Mistake
 from ottla.tables.names import CHECK_COLUMNS, RESERVED
 
 

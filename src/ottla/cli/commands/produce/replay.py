@@ -17,12 +17,12 @@ from ottla.client.registry.client import RegistryClient, context_of, context_pre
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.registry.serializers import Encoding
-from ottla.inputs.doubts import doubt, only_warning
-from ottla.inputs.mistakes import Mistake
-from ottla.inputs.times import IMPLAUSIBLE
-from ottla.schemas.json_text import load_value
-from ottla.schemas.model import ParsedSchema
-from ottla.schemas.wire import frame, frame_in_header
+from ottla.common.inputs.doubts import doubt, only_warning
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.inputs.times import IMPLAUSIBLE
+from ottla.common.schemas.json_text import load_value
+from ottla.common.schemas.model import ParsedSchema
+from ottla.common.schemas.wire import frame, frame_in_header
 
 _CAPACITY: Final = 1000
 

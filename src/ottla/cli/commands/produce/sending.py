@@ -15,6 +15,9 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.errors import CommitOutcomeUnknown
 from ottla.client.producer.producer import Producer, ProducerSettings, enqueue_many, wait_notice
+from ottla.common.inputs.doubts import Doubt, doubt
+from ottla.common.inputs.mistakes import Mistake
+from ottla.common.inputs.times import ExactTime, format_time
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidRecord,
@@ -25,9 +28,6 @@ from ottla.errors import (
     ProducerFenced,
     UnknownTopicOrPartition,
 )
-from ottla.inputs.doubts import Doubt, doubt
-from ottla.inputs.mistakes import Mistake
-from ottla.inputs.times import ExactTime, format_time
 lazy from ottla.acls import Operation
 lazy from ottla.cli.commands.produce.key_placement import KeyPlacement
 lazy from ottla.cli.common.dry_runs import topic_denials

@@ -6,13 +6,13 @@ from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.cli.common.options import MAX_TIMESTAMP_MS
 from ottla.client.producer.batching import max_record_bytes
 from ottla.client.producer.producer import ProducerSettings
-from ottla.clock import SystemClock
+from ottla.common.clock import SystemClock
+from ottla.common.inputs.times import format_time
+from ottla.common.records.batch import HEADER_BYTES
+from ottla.common.records.builder import BatchBuilder
+from ottla.common.records.compression import Codec
+from ottla.common.records.record import Headers
 from ottla.errors import InvalidRecord, InvalidTimestamp, KafkaError, MessageTooLarge
-from ottla.inputs.times import format_time
-from ottla.records.batch import HEADER_BYTES
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
-from ottla.records.record import Headers
 
 _MAX_BATCH_OVERHEAD_BYTES: Final = HEADER_BYTES + 32
 _MAX_HEADER_OVERHEAD_BYTES: Final = 10

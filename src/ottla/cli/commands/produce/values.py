@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.cli.common.output import Refused
-from ottla.inputs.doubts import Doubt
-from ottla.records.record import Headers
+from ottla.common.inputs.doubts import Doubt
+from ottla.common.records.record import Headers
 lazy from ottla.cli.commands.produce.cells import usual_number
 lazy from ottla.cli.commands.produce.csv_input import CsvRows
 lazy from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
-lazy from ottla.schemas.json_text import Number, bounded_number, compact, exact
-lazy from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
+lazy from ottla.common.schemas.json_text import Number, bounded_number, compact, exact
+lazy from ottla.common.schemas.wire import KEY_HEADER, VALUE_HEADER
 
 if TYPE_CHECKING:
     from ottla.cli.commands.produce.encoding import Columns, SchemaEncoder

@@ -25,17 +25,17 @@ from ottla.client.admin.controller import ask_controller
 from ottla.client.admin.rules import check_group_names
 from ottla.client.errors import raise_error
 from ottla.client.network.metadata import TopicInfo
-from ottla.config.topic_settings import validate_topic_configs
-from ottla.errors import KafkaError, TopicAlreadyExists
-from ottla.inputs.doubts import Doubts
-from ottla.model import ZERO_TOPIC_ID, parse_uuid
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.create_partitions import (
+from ottla.common.config.topic_settings import validate_topic_configs
+from ottla.common.inputs.doubts import Doubts
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.messages.create_partitions import (
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsResponse,
     CreatePartitionsTopic,
 )
+from ottla.errors import KafkaError, TopicAlreadyExists
+from ottla.model import ZERO_TOPIC_ID, parse_uuid
 
 
 def main(words: Sequence[str]) -> int:

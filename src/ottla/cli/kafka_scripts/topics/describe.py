@@ -10,9 +10,9 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.replicas import Reassignment
 from ottla.client.network.metadata import PartitionInfo, TopicInfo
+from ottla.common.records.hashing import java_string_hash
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, UnsupportedVersion
 from ottla.model import TopicPartition, format_uuid
-from ottla.records.hashing import java_string_hash
 
 
 async def print_topics(admin: Admin, topics: Sequence[TopicInfo], arguments: Arguments, *, is_by_id: bool) -> None:

@@ -9,12 +9,12 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ottla.cli.serve.settings.decision import Decision
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.environment import BITNAMI_PREFIX, bitnami_properties
-from ottla.config.initial_users import INITIAL_USERS
-from ottla.config.listeners import Listener
-from ottla.config.unexpanded import check_expanded
-from ottla.config.values import ConfigError
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.environment import BITNAMI_PREFIX, bitnami_properties
+from ottla.common.config.initial_users import INITIAL_USERS
+from ottla.common.config.listeners import Listener
+from ottla.common.config.unexpanded import check_expanded
+from ottla.common.config.values import ConfigError
 
 MOUNTED_DIRECTORY: Final = "/bitnami/kafka/config"
 OWN_DIRECTORY: Final = "/opt/bitnami/kafka/config"

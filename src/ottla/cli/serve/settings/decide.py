@@ -16,10 +16,10 @@ from ottla.cli.serve.settings.format_request import requested_properties
 from ottla.cli.serve.settings.protection import review_names
 from ottla.cli.serve.settings.sources import configured_properties
 from ottla.cli.serve.settings.variables import review_variables
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.environment import either_spelling
-from ottla.config.properties import syntax_warnings
-from ottla.config.values import collecting
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.environment import either_spelling
+from ottla.common.config.properties import syntax_warnings
+from ottla.common.config.values import collecting
 
 _CLUSTER_MODE: Final = (
     "Ottla brokers form a cluster only in cluster mode: set ottla.cluster.database and ottla.cluster.store "

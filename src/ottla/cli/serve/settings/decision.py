@@ -4,8 +4,8 @@ from argparse import Namespace
 from collections.abc import Mapping
 
 from ottla.cli.serve.settings.files import Files
-from ottla.config.broker_config import BrokerConfig, parse_overrides
-from ottla.config.values import ConfigError
+from ottla.common.config.broker_config import BrokerConfig, parse_overrides
+from ottla.common.config.values import ConfigError
 
 type Mounts = Mapping[str, bool]
 """Each mount point, and whether its volume lasts, so that the next container gets it too."""

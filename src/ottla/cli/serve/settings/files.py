@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from enum import Enum, auto
 from typing import Final
 
-from ottla.config.files import read_text
-from ottla.config.properties import check_utf8, read_properties
+from ottla.common.config.files import read_text
+from ottla.common.config.properties import check_utf8, read_properties
 from ottla.model import METADATA_PARTITION
 from ottla.storage.backup.state import STATE_FILE
 from ottla.storage.fs.file_names import RECOVERY_POINT

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from ottla.cli.serve.settings.decision import Decision
 from ottla.cli.serve.settings.files import Files
 from ottla.cli.serve.settings.volumes import first_log_dir, is_clustered
-from ottla.config.initial_users import INITIAL_USERS
-from ottla.config.values import ConfigError
+from ottla.common.config.initial_users import INITIAL_USERS
+from ottla.common.config.values import ConfigError
 
 FILE_NAME: Final = ".ottla-format"
 FILE_VARIABLE: Final = "OTTLA_FORMAT_FILE"

@@ -7,9 +7,9 @@ from typing import Final
 
 from ottla.cli.serve.settings.bitnami import is_for_bitnami
 from ottla.cli.serve.settings.decision import Decision
-from ottla.config.environment import either_spelling
-from ottla.config.listeners import parse_listeners
-from ottla.config.values import ConfigError, collecting
+from ottla.common.config.environment import either_spelling
+from ottla.common.config.listeners import parse_listeners
+from ottla.common.config.values import ConfigError, collecting
 from ottla.model import parse_uuid
 
 MOUNTED_PROPERTIES: Final = ("/opt/kafka/config/server.properties", "/mnt/shared/config/server.properties")

@@ -11,12 +11,12 @@ from typing import Final
 lazy from difflib import get_close_matches
 
 from ottla.cli.serve.settings.decision import Decision
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.broker_settings import BROKER_SETTINGS, LISTENER_PREFIX, broker_setting, is_security_setting
-from ottla.config.effects import OTTLA_PREFIX, ignored_settings, is_known_setting, near_miss
-from ottla.config.environment import APACHE_PREFIX, BITNAMI_PREFIX, apache_name, bitnami_name
-from ottla.config.https import uses_https
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.broker_settings import BROKER_SETTINGS, LISTENER_PREFIX, broker_setting, is_security_setting
+from ottla.common.config.effects import OTTLA_PREFIX, ignored_settings, is_known_setting, near_miss
+from ottla.common.config.environment import APACHE_PREFIX, BITNAMI_PREFIX, apache_name, bitnami_name
+from ottla.common.config.https import uses_https
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
 
 _PROTECT_RECORDS: Final = (
     r"log\.(retention\.(ms|minutes|hours)|cleanup\.policy|dirs?|flush\.interval\.(ms|messages))"

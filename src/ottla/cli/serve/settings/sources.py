@@ -7,11 +7,11 @@ from typing import Final
 
 from ottla.cli.serve.settings import bitnami, images
 from ottla.cli.serve.settings.decision import Decision
-from ottla.config.broker_config import parse_overrides
-from ottla.config.declared_topics import DECLARED_TOPICS, valid_declarations, with_declared_topics
-from ottla.config.environment import apache_properties, environment_topics
-from ottla.config.listen_flag import listen_properties
-from ottla.config.topic_settings import TOPIC_SETTINGS
+from ottla.common.config.broker_config import parse_overrides
+from ottla.common.config.declared_topics import DECLARED_TOPICS, valid_declarations, with_declared_topics
+from ottla.common.config.environment import apache_properties, environment_topics
+from ottla.common.config.listen_flag import listen_properties
+from ottla.common.config.topic_settings import TOPIC_SETTINGS
 
 type _Source = tuple[str, Mapping[str, str | None]]
 """The name that warnings use, and the settings. A value of None unsets a setting."""

@@ -6,10 +6,10 @@ from typing import Final
 from ottla.cli.serve.settings import protection
 from ottla.cli.serve.settings.decision import Decision
 from ottla.cli.serve.settings.images import address_properties
-from ottla.config import environment
-from ottla.config.broker_settings import is_security_setting
-from ottla.config.effects import OTTLA_PREFIX, near_miss, similar_setting
-from ottla.config.environment import APACHE_PREFIX, BITNAMI_PREFIX, apache_name, bitnami_name, spelled_name
+from ottla.common.config import environment
+from ottla.common.config.broker_settings import is_security_setting
+from ottla.common.config.effects import OTTLA_PREFIX, near_miss, similar_setting
+from ottla.common.config.environment import APACHE_PREFIX, BITNAMI_PREFIX, apache_name, bitnami_name, spelled_name
 
 _SECURITY_WORDS: Final = (
     r"SSL|TLS|SASL|SCRAM|JAAS|SECUR|AUTH|_ACL|USER|PASSWORD|SECRET|TOKEN|CERT|STORE|LISTENER|PRINCIPAL|ALLOW"

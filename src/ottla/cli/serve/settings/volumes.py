@@ -26,10 +26,10 @@ from typing import Final, NamedTuple
 
 from ottla.cli.serve.settings.decision import Decision, Mounts
 from ottla.cli.serve.settings.files import Contents, Files, upwards
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.values import ConfigError
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.values import ConfigError
+from ottla.common.system.mounts import read_mounts
 from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER
-from ottla.system.mounts import read_mounts
 
 MOUNT_TABLE: Final = "/proc/self/mountinfo"
 _FROM_ZOOKEEPER: Final = (

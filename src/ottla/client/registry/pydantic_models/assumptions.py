@@ -13,7 +13,7 @@ from pydantic import BaseModel, BeforeValidator, TypeAdapter
 from ottla.client.registry.pydantic_models.choice import Chooser
 from ottla.client.registry.pydantic_models.places import Outline, parts_of
 from ottla.client.registry.pydantic_models.schema_copy import SchemaCopy, UnsupportedPydantic
-from ottla.schemas.named import branch_record
+from ottla.common.schemas.named import branch_record
 
 
 def check_assumptions(outline: Outline) -> None:

@@ -25,8 +25,8 @@ from pydantic_core import PydanticCustomError, PydanticSerializationError, to_js
 
 from ottla.client.registry.pydantic_models.inputs import EditedRecord
 from ottla.client.registry.pydantic_models.places import Model, Place
-from ottla.inputs.wording import shortened
-from ottla.schemas.named import BranchRecord, is_named
+from ottla.common.inputs.wording import shortened
+from ottla.common.schemas.named import BranchRecord, is_named
 
 UNDECIDABLE: Final = "union_undecidable"
 """The type of Pydantic's error for an object that the rules give no model."""

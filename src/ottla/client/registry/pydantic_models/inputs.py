@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from pydantic import BaseModel
 
-from ottla.schemas.named import BranchRecord
+from ottla.common.schemas.named import BranchRecord
 
 
 class EditedRecord(BranchRecord):

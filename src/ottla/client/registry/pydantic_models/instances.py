@@ -20,8 +20,8 @@ from pydantic import BaseModel, RootModel, TypeAdapter
 
 from ottla.client.registry.pydantic_models.inputs import SCALARS
 from ottla.client.runtime.foreign_errors import attribute_of
-from ottla.inputs.wording import shortened
-from ottla.schemas.mismatch import Mismatch
+from ottla.common.inputs.wording import shortened
+from ottla.common.schemas.mismatch import Mismatch
 
 COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
 MAPS: Final = (dict, frozendict)

@@ -10,8 +10,8 @@ from ottla.client.registry.pydantic_models.analysis import analysed
 from ottla.client.registry.pydantic_models.declarations import check_bytes, check_validation
 from ottla.client.registry.pydantic_models.model_types import models_of
 from ottla.client.registry.pydantic_models.places import ModelField, Place
-from ottla.schemas.mismatch import Mismatch
-from ottla.schemas.model import ParsedSchema
+from ottla.common.schemas.mismatch import Mismatch
+from ottla.common.schemas.model import ParsedSchema
 
 
 class ModelReader:

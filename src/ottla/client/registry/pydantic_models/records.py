@@ -28,7 +28,7 @@ from ottla.client.registry.pydantic_models.places import (
     without_root,
 )
 from ottla.client.registry.pydantic_models.record_checks import SECRETS, masked_secret, merged_keys
-from ottla.schemas.named import ModelRecord
+from ottla.common.schemas.named import ModelRecord
 
 MAX_EXPONENT: Final = 1000
 """The largest exponent that is written out as digits. `1E+700000000` would take 700 MB, and fits no Avro decimal."""

@@ -2,7 +2,7 @@
 
 Pydantic writes an instance without validating it, so an assignment or a subclass can break the schema. The check uses
 jsonschema-rs, and runs none of the program's code. That library has no limit on its steps, so it gets only schemas that
-the program's own models have generated; a schema from a registry is checked by `ottla.schemas`.
+the program's own models have generated; a schema from a registry is checked by `ottla.common.schemas`.
 """
 
 import json
@@ -12,8 +12,8 @@ from typing import Any
 
 from jsonschema_rs import Draft202012, JsonTextValidator, RegexOptions, ValidationError, ValidationErrorKind
 
-from ottla.schemas.json_schema.documents import subschemas
-from ottla.schemas.mismatch import Mismatch
+from ottla.common.schemas.json_schema.documents import subschemas
+from ottla.common.schemas.mismatch import Mismatch
 
 
 class SchemaCheck:

@@ -29,7 +29,7 @@ from ottla.client.registry.pydantic_models.places import (
     class_part_of,
     runs_first,
 )
-from ottla.schemas.named import branch_record
+from ottla.common.schemas.named import branch_record
 
 _BUILDING: Final = threading.RLock()
 TAG_PREFIX: Final = "ottla choice "

@@ -21,8 +21,8 @@ from typing import Any, NamedTuple
 
 from ottla.client.registry.pydantic_models.instances import COLLECTIONS, MAPS, Instances, Path, written_fields
 from ottla.client.registry.pydantic_models.places import ModelField, fields_of, parts_of
-from ottla.inputs.wording import shortened
-from ottla.schemas.mismatch import Mismatch
+from ottla.common.inputs.wording import shortened
+from ottla.common.schemas.mismatch import Mismatch
 
 type _Declared = Mapping[type, list[ModelField]]
 """The fields of each class that a core schema declares."""

@@ -19,9 +19,9 @@ from ottla.client.registry.pydantic_models.schema_copy import (
     UnsupportedPydantic,
     is_decision,
 )
-from ottla.inputs.doubts import Doubts
-from ottla.schemas.mismatch import Mismatch
-from ottla.schemas.model import InvalidValue
+from ottla.common.inputs.doubts import Doubts
+from ottla.common.schemas.mismatch import Mismatch
+from ottla.common.schemas.model import InvalidValue
 
 _JSON_TYPE_ERRORS: Final = ("bool_type", "int_type", "float_type", "string_type")
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.producer.new_record import NewRecord
-from ottla.records.record import Headers, Record
+from ottla.common.records.record import Headers, Record
 
 HEADER_PREFIX: Final = "ottla.dead."
 ORIGIN: Final = HEADER_PREFIX + "origin"

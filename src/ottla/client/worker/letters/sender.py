@@ -12,9 +12,9 @@ from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import set_configs_of_new_topic
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS, receipt_of
-from ottla.config.values import INT32_MAX
+from ottla.common.config.values import INT32_MAX
+from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge, UnknownTopicOrPartition
-from ottla.records.record import Headers
 
 PLAIN: Final = ProducerSettings(linger_ms=0, max_block_ms=5000)
 """A handler's place is occupied while its record is stored, so a missing topic is not awaited for long."""

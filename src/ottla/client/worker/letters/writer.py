@@ -40,8 +40,8 @@ from ottla.client.worker.letters.topic import create_if_missing, lift_default_li
 from ottla.client.worker.reasons import Reason, reason_of
 from ottla.client.worker.retries import RetryRequested
 from ottla.client.worker.throttle import Throttle, subject_of
+from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge
-from ottla.records.record import Headers
 
 _log = client_logger(__name__)
 

@@ -22,7 +22,7 @@ from ottla.client.worker.options import Receipts
 from ottla.client.worker.stage.outputs import OutputSteps, Preparation
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
 from ottla.client.worker.throttle import Throttle
-from ottla.records.record import Headers
+from ottla.common.records.record import Headers
 
 _log = client_logger(__name__)
 

@@ -8,25 +8,30 @@ from functools import partial
 from ottla.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
-from ottla.dialects.kafka import audit
-from ottla.dialects.kafka.error_responses import error_response
-from ottla.dialects.kafka.errors import CloseConnection
-from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
-from ottla.errors import KafkaError, SecurityDisabled
-from ottla.protocol.messages.create_acls import AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse
-from ottla.protocol.messages.delete_acls import (
+from ottla.common.protocol.messages.create_acls import (
+    AclCreation,
+    AclCreationResult,
+    CreateAclsRequest,
+    CreateAclsResponse,
+)
+from ottla.common.protocol.messages.delete_acls import (
     DeleteAclsFilter,
     DeleteAclsFilterResult,
     DeleteAclsMatchingAcl,
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
-from ottla.protocol.messages.describe_acls import (
+from ottla.common.protocol.messages.describe_acls import (
     AclDescription,
     DescribeAclsRequest,
     DescribeAclsResource,
     DescribeAclsResponse,
 )
+from ottla.dialects.kafka import audit
+from ottla.dialects.kafka.error_responses import error_response
+from ottla.dialects.kafka.errors import CloseConnection
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
+from ottla.errors import KafkaError, SecurityDisabled
 
 
 def describe(request: DescribeAclsRequest, context: RequestContext) -> Steps[Settled]:

@@ -2,11 +2,11 @@
 
 from ottla.broker.runtime.peers import AddPartitions
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
+from ottla.common.records.hashing import coordinator_partition
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.transaction_errors import compatible_code
 from ottla.model import OFFSETS_TOPIC, ProducerIdentity, TopicPartition
-from ottla.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
-from ottla.records.hashing import coordinator_partition
 
 
 def handle(request: AddOffsetsToTxnRequest, context: RequestContext) -> Steps[AddOffsetsToTxnResponse]:

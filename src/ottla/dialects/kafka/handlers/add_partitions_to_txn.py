@@ -10,12 +10,7 @@ from ottla.acls import Operation, Resource
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
 from ottla.broker.runtime.peers import AddPartitions, PartitionErrors
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.dialects.kafka.topic_partitions import flatten_partitions, group_by_topic
-from ottla.dialects.kafka.transaction_errors import compatible_code
-from ottla.errors import KafkaError, OperationNotAttempted, TopicAuthorizationFailed, UnknownTopicOrPartition
-from ottla.model import EPOCH_BUMP_VERSION, ProducerIdentity, TopicPartition
-from ottla.protocol.messages.add_partitions_to_txn import (
+from ottla.common.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
@@ -23,6 +18,11 @@ from ottla.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnTopicResult,
     AddPartitionsToTxnTransaction,
 )
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.dialects.kafka.topic_partitions import flatten_partitions, group_by_topic
+from ottla.dialects.kafka.transaction_errors import compatible_code
+from ottla.errors import KafkaError, OperationNotAttempted, TopicAuthorizationFailed, UnknownTopicOrPartition
+from ottla.model import EPOCH_BUMP_VERSION, ProducerIdentity, TopicPartition
 
 BROKERS_FROM_VERSION: Final = 4
 

@@ -1,8 +1,8 @@
 """AddRaftVoter v0 and v1 (KIP-853). Always fails: this node is the metadata quorum's only voter."""
 
 from ottla.broker.metadata.quorum import QuorumListener, Voter, refuse_new_voter
+from ottla.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
 
 
 def handle(request: AddRaftVoterRequest, context: RequestContext) -> AddRaftVoterResponse:

@@ -5,16 +5,16 @@ from functools import partial
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
-from ottla.dialects.kafka import audit
-from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
-from ottla.errors import KafkaError
-from ottla.protocol.messages.alter_client_quotas import (
+from ottla.common.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
     AlterClientQuotasRequestEntryData,
     AlterClientQuotasResponse,
     AlterClientQuotasResponseEntryData,
     EntityData,
 )
+from ottla.dialects.kafka import audit
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
+from ottla.errors import KafkaError
 
 
 def handle(request: AlterClientQuotasRequest, context: RequestContext) -> Steps[Settled]:

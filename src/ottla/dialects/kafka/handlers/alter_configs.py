@@ -5,15 +5,15 @@ from functools import partial
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.runtime.time_slices import Steps
-from ottla.config.alter import ConfigOperation
-from ottla.dialects.kafka.handlers.config_changes import alter, error_message
-from ottla.dialects.kafka.responses import RequestContext, Settled
-from ottla.errors import KafkaError
-from ottla.protocol.messages.alter_configs import (
+from ottla.common.config.alter import ConfigOperation
+from ottla.common.protocol.messages.alter_configs import (
     AlterConfigsRequest,
     AlterConfigsResourceResponse,
     AlterConfigsResponse,
 )
+from ottla.dialects.kafka.handlers.config_changes import alter, error_message
+from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.errors import KafkaError
 
 
 def handle(request: AlterConfigsRequest, context: RequestContext) -> Steps[Settled]:

@@ -6,15 +6,15 @@ from functools import partial
 from ottla.broker.metadata.reassign_partitions import RequestedReassignment
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
-from ottla.dialects.kafka import audit
-from ottla.dialects.kafka.responses import RequestContext, Settled
-from ottla.errors import KafkaError
-from ottla.protocol.messages.alter_partition_reassignments import (
+from ottla.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartitionResponse,
     ReassignableTopicResponse,
 )
+from ottla.dialects.kafka import audit
+from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.errors import KafkaError
 
 
 def handle(request: AlterPartitionReassignmentsRequest, context: RequestContext) -> Steps[Settled]:

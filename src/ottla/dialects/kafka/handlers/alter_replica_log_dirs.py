@@ -4,16 +4,16 @@ A partition that is listed twice gets one result, for the last directory.
 """
 
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
-from ottla.errors import NONE, KafkaError
-from ottla.model import TopicPartition
-from ottla.protocol.messages.alter_replica_log_dirs import (
+from ottla.common.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
 )
+from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
+from ottla.errors import NONE, KafkaError
+from ottla.model import TopicPartition
 
 
 def handle(request: AlterReplicaLogDirsRequest, context: RequestContext) -> Steps[AlterReplicaLogDirsResponse]:

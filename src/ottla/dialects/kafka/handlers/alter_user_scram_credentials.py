@@ -10,14 +10,14 @@ from ottla.broker.metadata.alter_scram_users import (
 )
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
-from ottla.dialects.kafka import audit
-from ottla.dialects.kafka.responses import RequestContext, Settled
-from ottla.errors import KafkaError
-from ottla.protocol.messages.alter_user_scram_credentials import (
+from ottla.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,
 )
+from ottla.dialects.kafka import audit
+from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.errors import KafkaError
 
 
 def handle(request: AlterUserScramCredentialsRequest, context: RequestContext) -> Steps[Settled]:

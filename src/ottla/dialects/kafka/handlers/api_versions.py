@@ -7,17 +7,17 @@ import re
 from typing import Final
 
 from ottla.broker.metadata.features import SUPPORTED_FEATURES
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.errors import InvalidRequest, RebootstrapRequired, UnsupportedVersion
-from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.api_versions import (
+from ottla.common.protocol.apis import API, ApiKey
+from ottla.common.protocol.messages.api_versions import (
     ApiVersion,
     ApiVersionsRequest,
     ApiVersionsResponse,
     FinalizedFeatureKey,
     SupportedFeatureKey,
 )
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.errors import InvalidRequest, RebootstrapRequired, UnsupportedVersion
 
 SOFTWARE_FROM_VERSION: Final = 3
 CLUSTER_FROM_VERSION: Final = 5

@@ -7,12 +7,12 @@ from ottla.acls import Operation
 from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
-from ottla.config.resource_type import ResourceType
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.protocol.codec import Message
 from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorization import config_denial
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import ClusterAuthorizationFailed, KafkaError
-from ottla.protocol.codec import Message
 
 
 def alter(

@@ -8,9 +8,7 @@ from typing import Final
 
 from ottla.broker.groups.consumer.describe import AssignedTopic, DescribedConsumerGroup, DescribedMember
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.protocol.messages.consumer_group_describe import (
+from ottla.common.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
@@ -18,6 +16,8 @@ from ottla.protocol.messages.consumer_group_describe import (
     Member,
     TopicPartitions,
 )
+from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 
 CLASSIC: Final = 0
 CONSUMER: Final = 1

@@ -11,17 +11,17 @@ from ottla.broker.groups.assignors import Assignment as Partitions
 from ottla.broker.groups.consumer.member import by_topic, of_topics
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.consumer_group_heartbeat import (
+    Assignment,
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+    TopicPartitions,
+)
 from ottla.dialects.kafka.handlers.group_rows import client_host
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import (
     KafkaError,
     TopicAuthorizationFailed,
-)
-from ottla.protocol.messages.consumer_group_heartbeat import (
-    Assignment,
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-    TopicPartitions,
 )
 
 OWN_IDS_FROM_VERSION: Final = 1

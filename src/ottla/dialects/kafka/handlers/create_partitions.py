@@ -10,6 +10,12 @@ from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.quotas import MUTATIONS
+from ottla.common.protocol.messages.create_partitions import (
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    CreatePartitionsTopic,
+    CreatePartitionsTopicResult,
+)
 from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import (
@@ -17,12 +23,6 @@ from ottla.errors import (
     RequestTimedOut,
     ThrottlingQuotaExceeded,
     TopicAuthorizationFailed,
-)
-from ottla.protocol.messages.create_partitions import (
-    CreatePartitionsRequest,
-    CreatePartitionsResponse,
-    CreatePartitionsTopic,
-    CreatePartitionsTopicResult,
 )
 
 QUOTA_ERROR_FROM_VERSION: Final = 3

@@ -15,7 +15,14 @@ from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.quotas import MUTATIONS
-from ottla.config.topic_settings import MIRROR
+from ottla.common.config.topic_settings import MIRROR
+from ottla.common.protocol.messages.create_topics import (
+    CreatableTopic,
+    CreatableTopicConfigs,
+    CreatableTopicResult,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+)
 from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
@@ -27,14 +34,7 @@ from ottla.errors import (
     TopicAuthorizationFailed,
 )
 from ottla.model import METADATA_TOPIC
-from ottla.protocol.messages.create_topics import (
-    CreatableTopic,
-    CreatableTopicConfigs,
-    CreatableTopicResult,
-    CreateTopicsRequest,
-    CreateTopicsResponse,
-)
-lazy from ottla.config.describe import ConfigSource
+lazy from ottla.common.config.describe import ConfigSource
 
 QUOTA_ERROR_FROM_VERSION: Final = 6
 CONFIGS_FROM_VERSION: Final = 5

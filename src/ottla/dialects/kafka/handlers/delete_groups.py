@@ -3,6 +3,7 @@
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import overlap
+from ottla.common.protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import (
@@ -10,7 +11,6 @@ from ottla.errors import (
     KafkaError,
     PolicyViolation,
 )
-from ottla.protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 
 
 def handle(request: DeleteGroupsRequest, context: RequestContext) -> Steps[DeleteGroupsResponse]:

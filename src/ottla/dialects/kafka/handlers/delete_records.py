@@ -13,19 +13,19 @@ from ottla.acls import Operation, Resource
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.unread.trims import WAIT_SECONDS, TrimReview
-from ottla.dialects.kafka.audit import log_request
-from ottla.dialects.kafka.pending_rows import PendingRows
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
-from ottla.engine import Pending
-from ottla.errors import KafkaError, TopicAuthorizationFailed, UnknownTopicOrPartition
-from ottla.model import NO_OFFSET, TopicPartition
-from ottla.protocol.messages.delete_records import (
+from ottla.common.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
+from ottla.dialects.kafka.audit import log_request
+from ottla.dialects.kafka.pending_rows import PendingRows
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
+from ottla.engine import Pending
+from ottla.errors import KafkaError, TopicAuthorizationFailed, UnknownTopicOrPartition
+from ottla.model import NO_OFFSET, TopicPartition
 
 HIGH_WATERMARK: Final = -1
 """The offset that stands for the high watermark."""

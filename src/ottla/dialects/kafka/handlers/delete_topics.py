@@ -8,6 +8,7 @@ from ottla.acls import Operation, Resource
 from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference, find_topic, reference_error
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
+from ottla.common.protocol.messages.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse
 from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
@@ -20,7 +21,6 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import TopicId
-from ottla.protocol.messages.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse
 
 QUOTA_ERROR_FROM_VERSION: Final = 5
 TOPIC_IDS_FROM_VERSION: Final = 6

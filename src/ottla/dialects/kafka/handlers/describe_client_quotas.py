@@ -4,15 +4,15 @@ from collections.abc import Mapping
 
 from ottla.broker.metadata.client_quotas import QuotaEntity, QuotaFilter
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import KafkaError
-from ottla.protocol.messages.describe_client_quotas import (
+from ottla.common.protocol.messages.describe_client_quotas import (
     DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
     EntityData,
     EntryData,
     ValueData,
 )
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.errors import KafkaError
 
 
 def handle(request: DescribeClientQuotasRequest, context: RequestContext) -> Steps[DescribeClientQuotasResponse]:

@@ -6,14 +6,14 @@ A broker listener rejects requests for controller endpoints (KIP-919).
 from typing import Final
 
 from ottla.acls import Resource
-from ottla.dialects.kafka.authorized_operations import authorized_operations
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.errors import KafkaError, MismatchedEndpointType, UnsupportedEndpointType
-from ottla.protocol.messages.describe_cluster import (
+from ottla.common.protocol.messages.describe_cluster import (
     DescribeClusterBroker,
     DescribeClusterRequest,
     DescribeClusterResponse,
 )
+from ottla.dialects.kafka.authorized_operations import authorized_operations
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.errors import KafkaError, MismatchedEndpointType, UnsupportedEndpointType
 
 BROKERS: Final = 1
 CONTROLLERS: Final = 2

@@ -1,7 +1,7 @@
 """DescribeConfigs v1 to v4: the settings of topics, brokers, groups and client metrics, with their sources.
 
-This module resolves the resource; `ottla.config.describe` builds the entries. Groups and client metrics need not exist
-to have settings. An unknown resource type fails the whole request.
+This module resolves the resource; `ottla.common.config.describe` builds the entries. Groups and client metrics need not
+exist to have settings. An unknown resource type fails the whole request.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,8 +14,8 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.restore_mark import read_restore_mark
 from ottla.broker.metadata.topic_names import check_topic_name
 from ottla.broker.runtime.time_slices import Steps
-from ottla.config.alter import check_resource
-from ottla.config.describe import (
+from ottla.common.config.alter import check_resource
+from ottla.common.config.describe import (
     UNKNOWN_TYPE,
     ConfigSource,
     DescribedSetting,
@@ -26,18 +26,13 @@ from ottla.config.describe import (
     describe_topic,
     documented,
 )
-from ottla.config.required_groups import parse_groups
-from ottla.config.resource_type import ResourceType
-from ottla.config.setting import Scope
-from ottla.config.topic_settings import REQUIRED_GROUPS
-from ottla.dialects.kafka.authorization import config_denial
-from ottla.dialects.kafka.health_report import report_for
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import InvalidRequest, KafkaError, UnknownTopicOrPartition
-from ottla.health.health import OUTAGES_ENTRY
-from ottla.health.report import REPORT_ENTRY, encode_report
-from ottla.model import RESTORE_TIME_ENTRY
-from ottla.protocol.messages.describe_configs import (
+from ottla.common.config.required_groups import parse_groups
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.config.setting import Scope
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.health.health import OUTAGES_ENTRY
+from ottla.common.health.report import REPORT_ENTRY, encode_report
+from ottla.common.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResourceResult,
@@ -45,6 +40,11 @@ from ottla.protocol.messages.describe_configs import (
     DescribeConfigsResult,
     DescribeConfigsSynonym,
 )
+from ottla.dialects.kafka.authorization import config_denial
+from ottla.dialects.kafka.health_report import report_for
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.errors import InvalidRequest, KafkaError, UnknownTopicOrPartition
+from ottla.model import RESTORE_TIME_ENTRY
 
 DELIVERY_LIMIT: Final = "share.delivery.count.limit"
 SCOPES: Final[Mapping[ResourceType, Scope]] = {

@@ -8,18 +8,18 @@ from typing import Final
 from ottla.acls import Operation, Resource
 from ottla.broker.groups.classic.group import ClassicGroup, ClassicState
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.describe_groups import (
+    DescribedGroup,
+    DescribedGroupMember,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+)
 from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import (
     GroupAuthorizationFailed,
     GroupIdNotFound,
     KafkaError,
-)
-from ottla.protocol.messages.describe_groups import (
-    DescribedGroup,
-    DescribedGroupMember,
-    DescribeGroupsRequest,
-    DescribeGroupsResponse,
 )
 
 NOT_FOUND_FROM_VERSION: Final = 6

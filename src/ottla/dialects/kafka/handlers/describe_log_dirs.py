@@ -6,18 +6,18 @@ replica with its lag. Version 5 reports whether a directory is cordoned (KIP-106
 
 from ottla.broker.admin.administration import Administration
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
-from ottla.engine import LogDirectoryInfo
-from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
-from ottla.model import TopicPartition
-from ottla.protocol.messages.describe_log_dirs import (
+from ottla.common.protocol.messages.describe_log_dirs import (
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
 )
+from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
+from ottla.engine import LogDirectoryInfo
+from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
+from ottla.model import TopicPartition
 
 
 def handle(request: DescribeLogDirsRequest, context: RequestContext) -> Steps[DescribeLogDirsResponse]:

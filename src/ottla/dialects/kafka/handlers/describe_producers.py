@@ -5,12 +5,7 @@ from functools import partial
 from ottla.acls import Operation, Resource
 from ottla.broker.metadata.topic_names import check_topic_name
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.authorization import denial
-from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
-from ottla.engine import ProducerSummary
-from ottla.errors import KafkaError, UnknownTopicOrPartition
-from ottla.protocol.messages.describe_producers import (
+from ottla.common.protocol.messages.describe_producers import (
     DescribeProducersRequest,
     DescribeProducersResponse,
     PartitionResponse,
@@ -18,6 +13,11 @@ from ottla.protocol.messages.describe_producers import (
     TopicRequest,
     TopicResponse,
 )
+from ottla.dialects.kafka.authorization import denial
+from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
+from ottla.engine import ProducerSummary
+from ottla.errors import KafkaError, UnknownTopicOrPartition
 
 
 def handle(request: DescribeProducersRequest, context: RequestContext) -> Steps[DescribeProducersResponse]:

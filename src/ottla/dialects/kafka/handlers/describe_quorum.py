@@ -6,10 +6,7 @@ A request must name exactly the metadata partition; otherwise all its partitions
 from typing import Final
 
 from ottla.broker.metadata.quorum import QuorumImage
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.errors import UnknownTopicOrPartition
-from ottla.model import METADATA_TOPIC
-from ottla.protocol.messages.describe_quorum import (
+from ottla.common.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumResponse,
     DescribeQuorumResponsePartitionData,
@@ -18,6 +15,9 @@ from ottla.protocol.messages.describe_quorum import (
     Node,
     ReplicaState,
 )
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.errors import UnknownTopicOrPartition
+from ottla.model import METADATA_TOPIC
 
 NODES_FROM_VERSION: Final = 2
 

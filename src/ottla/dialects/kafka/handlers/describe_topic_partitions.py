@@ -12,6 +12,13 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import PartitionImage, TopicImage
 from ottla.broker.metadata.topic_names import is_legal_topic_name
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.describe_topic_partitions import (
+    Cursor,
+    DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse,
+    DescribeTopicPartitionsResponsePartition,
+    DescribeTopicPartitionsResponseTopic,
+)
 from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.handlers.metadata_cache import live_brokers, offline_replicas
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
@@ -20,13 +27,6 @@ from ottla.errors import (
     InvalidTopicException,
     TopicAuthorizationFailed,
     UnknownTopicOrPartition,
-)
-from ottla.protocol.messages.describe_topic_partitions import (
-    Cursor,
-    DescribeTopicPartitionsRequest,
-    DescribeTopicPartitionsResponse,
-    DescribeTopicPartitionsResponsePartition,
-    DescribeTopicPartitionsResponseTopic,
 )
 
 

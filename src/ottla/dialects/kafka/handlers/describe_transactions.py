@@ -2,14 +2,14 @@
 
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.errors import KafkaError, TransactionalIdAuthorizationFailed
-from ottla.protocol.messages.describe_transactions import (
+from ottla.common.protocol.messages.describe_transactions import (
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     TopicData,
     TransactionState,
 )
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.errors import KafkaError, TransactionalIdAuthorizationFailed
 
 
 def handle(request: DescribeTransactionsRequest, context: RequestContext) -> Steps[DescribeTransactionsResponse]:

@@ -4,14 +4,14 @@ from collections import Counter
 
 from ottla.broker.metadata.scram_users import ScramUsers
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import DuplicateResource, KafkaError, ResourceNotFound
-from ottla.protocol.messages.describe_user_scram_credentials import (
+from ottla.common.protocol.messages.describe_user_scram_credentials import (
     CredentialInfo,
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.errors import DuplicateResource, KafkaError, ResourceNotFound
 
 
 def handle(

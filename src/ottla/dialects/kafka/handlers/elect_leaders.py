@@ -12,16 +12,16 @@ from ottla.broker.metadata.elect_leaders import (
 )
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import InvalidRequest, KafkaError
-from ottla.protocol.messages.elect_leaders import (
+from ottla.common.protocol.messages.elect_leaders import (
     ElectLeadersRequest,
     ElectLeadersResponse,
     PartitionResult,
     ReplicaElectionResult,
     TopicPartitions,
 )
+from ottla.dialects.kafka.handlers.group_rows import code_of
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.errors import InvalidRequest, KafkaError
 
 
 def handle(request: ElectLeadersRequest, context: RequestContext) -> Steps[ElectLeadersResponse]:

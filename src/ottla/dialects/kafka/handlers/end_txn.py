@@ -3,11 +3,11 @@
 from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.transaction_errors import compatible_code
 from ottla.errors import KafkaError
 from ottla.model import EPOCH_BUMP_VERSION, ProducerIdentity
-from ottla.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 
 BUMPS_EPOCH_FROM_VERSION: Final = 5
 

@@ -16,6 +16,8 @@ from ottla.broker.partition import PartitionRead, unknown_read
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.flat.fetch import new_fetch_response
+from ottla.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.handlers.fetch_decoding import CONSUMER_REPLICA_ID, FetchArguments
 from ottla.dialects.kafka.handlers.fetch_encoding import SESSIONS_FROM_VERSION, TopicsEncoder
@@ -27,8 +29,6 @@ from ottla.errors import (
     TopicAuthorizationFailed,
 )
 from ottla.model import IsolationLevel
-from ottla.protocol.flat.fetch import new_fetch_response
-from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
 
 PARTITIONS_PER_STEP: Final = 256
 

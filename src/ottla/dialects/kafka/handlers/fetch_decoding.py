@@ -11,6 +11,8 @@ from mypy_extensions import i64
 from ottla.broker.broker import Broker
 from ottla.broker.fetch.fetch_sessions import FINAL_EPOCH, NO_SESSION, PartitionKey
 from ottla.broker.fetch.plan import FetchEntry
+from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla.common.protocol.primitives import DecodeError, Reader
 from ottla.dialects.kafka.handlers.fetch_encoding import (
     FLEXIBLE_FROM_VERSION,
     LOG_START_FROM_VERSION,
@@ -19,8 +21,6 @@ from ottla.dialects.kafka.handlers.fetch_encoding import (
     TOPIC_IDS_FROM_VERSION,
 )
 from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, TopicId
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.primitives import DecodeError, Reader
 
 LEADER_EPOCH_FROM_VERSION: Final = 9
 LAST_EPOCH_FROM_VERSION: Final = 12

@@ -12,14 +12,14 @@ from mypy_extensions import i64
 
 from ottla.broker.fetch.plan import FetchEntry
 from ottla.broker.partition import PartitionRead
+from ottla.common.protocol.headers import build_frame
+from ottla.common.protocol.messages.fetch import FetchableTopicResponse, FetchResponse
+from ottla.common.protocol.plans import write_tags
+from ottla.common.protocol.primitives import Writer
+from ottla.common.protocol.schema import EncodedArray
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.session import Part
 from ottla.errors import FencedLeaderEpoch, NotLeaderOrFollower
-from ottla.protocol.headers import build_frame
-from ottla.protocol.messages.fetch import FetchableTopicResponse, FetchResponse
-from ottla.protocol.plans import write_tags
-from ottla.protocol.primitives import Writer
-from ottla.protocol.schema import EncodedArray
 
 LOG_START_FROM_VERSION: Final = 5
 SESSIONS_FROM_VERSION: Final = 7

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.error_responses import error_response_in_steps
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
@@ -20,7 +21,6 @@ from ottla.errors import (
     TransactionalIdAuthorizationFailed,
 )
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, TopicPartition, parse_uuid
-from ottla.protocol.messages.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 
 BATCHES_FROM_VERSION: Final = 4
 SHARE_GROUPS_FROM_VERSION: Final = 6

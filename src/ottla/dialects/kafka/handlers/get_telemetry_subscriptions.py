@@ -3,12 +3,12 @@
 from typing import Final
 
 from ottla.broker.admin.telemetry import PUSH_INTERVAL_MS, SUBSCRIPTION_ID, TelemetryCompression
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.errors import KafkaError
-from ottla.protocol.messages.get_telemetry_subscriptions import (
+from ottla.common.protocol.messages.get_telemetry_subscriptions import (
     GetTelemetrySubscriptionsRequest,
     GetTelemetrySubscriptionsResponse,
 )
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.errors import KafkaError
 
 PREFERRED_FIRST: Final = (
     TelemetryCompression.ZSTD,

@@ -1,8 +1,8 @@
 """Helpers shared by the group handlers."""
 
+from ottla.common.protocol.schema import Message
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
-from ottla.protocol.schema import Message
 
 
 def client_host(context: RequestContext) -> str:

@@ -1,8 +1,8 @@
 """Heartbeat v0 to v4: keeps a classic group member alive and tells it when to rejoin."""
 
+from ottla.common.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import CoordinatorLoadInProgress, KafkaError
-from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
 
 
 def handle(request: HeartbeatRequest, context: RequestContext) -> HeartbeatResponse:

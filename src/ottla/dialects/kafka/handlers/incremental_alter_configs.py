@@ -5,14 +5,14 @@ from functools import partial
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.handlers.config_changes import alter, error_message
-from ottla.dialects.kafka.responses import RequestContext, Settled
-from ottla.errors import KafkaError
-from ottla.protocol.messages.incremental_alter_configs import (
+from ottla.common.protocol.messages.incremental_alter_configs import (
     AlterConfigsResourceResponse,
     IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
 )
+from ottla.dialects.kafka.handlers.config_changes import alter, error_message
+from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.errors import KafkaError
 
 
 def handle(request: IncrementalAlterConfigsRequest, context: RequestContext) -> Steps[Settled]:

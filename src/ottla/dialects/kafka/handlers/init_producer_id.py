@@ -6,11 +6,11 @@ fences earlier producers.
 
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.transaction_errors import compatible_code
 from ottla.errors import ClusterAuthorizationFailed, InvalidRequest, KafkaError
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerIdentity
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 
 
 def handle(request: InitProducerIdRequest, context: RequestContext) -> Steps[InitProducerIdResponse]:

@@ -3,10 +3,10 @@
 from typing import Final
 
 from ottla.broker.groups.classic.requests import AssignmentProtocol, JoinOutcome, JoinRequest
+from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
 from ottla.dialects.kafka.handlers.group_rows import client_host, code_of, complete_once
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import NotCoordinator
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
 
 REBALANCE_TIMEOUT_FROM_VERSION: Final = 1
 MEMBER_ID_FIRST_FROM_VERSION: Final = 4

@@ -4,10 +4,10 @@ from typing import Final
 
 from ottla.broker.groups.classic.requests import LeavingMember
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberResponse
 from ottla.dialects.kafka.handlers.group_rows import code_of
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import KafkaError
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberResponse
 
 SEVERAL_MEMBERS_FROM_VERSION: Final = 3
 

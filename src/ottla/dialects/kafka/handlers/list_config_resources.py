@@ -8,14 +8,14 @@ from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
-from ottla.config.resource_type import ResourceType
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import UnsupportedVersion
-from ottla.protocol.messages.list_config_resources import (
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.protocol.messages.list_config_resources import (
     ConfigResource,
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 )
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.errors import UnsupportedVersion
 
 TYPES_FROM_VERSION: Final = 1
 KNOWN_TYPES: Final = frozenset(ResourceType)

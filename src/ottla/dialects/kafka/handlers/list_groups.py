@@ -2,9 +2,9 @@
 
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.errors import CoordinatorLoadInProgress
-from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 
 
 def handle(request: ListGroupsRequest, context: RequestContext) -> Steps[ListGroupsResponse]:

@@ -8,6 +8,13 @@ from typing import Final
 
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsPartitionResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    ListOffsetsTopicResponse,
+)
 from ottla.dialects.kafka.pending_rows import PendingRows
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.errors import (
@@ -23,13 +30,6 @@ from ottla.model import (
     LATEST_TIMESTAMP,
     MAX_TIMESTAMP,
     IsolationLevel,
-)
-from ottla.protocol.messages.list_offsets import (
-    ListOffsetsPartition,
-    ListOffsetsPartitionResponse,
-    ListOffsetsRequest,
-    ListOffsetsResponse,
-    ListOffsetsTopicResponse,
 )
 
 LEADER_EPOCH_FROM_VERSION: Final = 4

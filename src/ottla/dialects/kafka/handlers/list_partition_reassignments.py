@@ -6,13 +6,13 @@ Only a data directory taken from a larger cluster can have any.
 from collections.abc import Iterable, Iterator
 
 from ottla.broker.metadata.image import MetadataView, PartitionImage
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.protocol.messages.list_partition_reassignments import (
+from ottla.common.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
     OngoingPartitionReassignment,
     OngoingTopicReassignment,
 )
+from ottla.dialects.kafka.responses import RequestContext
 
 
 def handle(request: ListPartitionReassignmentsRequest, context: RequestContext) -> ListPartitionReassignmentsResponse:

@@ -7,13 +7,13 @@ from ottla.acls import Operation, Resource
 from ottla.broker.patterns import compile_pattern
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.transactions.state import Status, Transaction
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import KafkaError
-from ottla.protocol.messages.list_transactions import (
+from ottla.common.protocol.messages.list_transactions import (
     ListTransactionsRequest,
     ListTransactionsResponse,
     TransactionState,
 )
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.errors import KafkaError
 
 STATE_NAMES: Final = frozenset(status.label for status in Status)
 

@@ -15,6 +15,14 @@ from ottla.acls import Operation, Resource
 from ottla.broker.metadata.image import TopicImage
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, is_legal_topic_name
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages.metadata import (
+    MetadataRequest,
+    MetadataRequestTopic,
+    MetadataResponse,
+    MetadataResponseBroker,
+    MetadataResponseTopic,
+)
+from ottla.common.protocol.primitives import Writer
 from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.handlers.metadata_cache import encode_topic, topic_cache
@@ -27,14 +35,6 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import METADATA_TOPIC, ZERO_TOPIC_ID, TopicId
-from ottla.protocol.messages.metadata import (
-    MetadataRequest,
-    MetadataRequestTopic,
-    MetadataResponse,
-    MetadataResponseBroker,
-    MetadataResponseTopic,
-)
-from ottla.protocol.primitives import Writer
 
 TOPIC_IDS_FROM_VERSION: Final = 12
 NO_CONTROLLER: Final = -1

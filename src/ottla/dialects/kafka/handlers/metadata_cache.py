@@ -9,11 +9,11 @@ from weakref import WeakKeyDictionary
 
 from ottla.broker.metadata.image import NO_LEADER, MetadataView, PartitionImage, TopicImage
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.codec import element_codec
+from ottla.common.protocol.messages.metadata import MetadataResponse, MetadataResponsePartition, MetadataResponseTopic
+from ottla.common.protocol.primitives import Writer
 from ottla.dialects.kafka.responses import map_in_steps
 from ottla.errors import LeaderNotAvailable
-from ottla.protocol.codec import element_codec
-from ottla.protocol.messages.metadata import MetadataResponse, MetadataResponsePartition, MetadataResponseTopic
-from ottla.protocol.primitives import Writer
 
 MAX_VARIANTS: Final = 8
 """Encodings kept per topic: one for each combination of API version and authorized operations in use."""

@@ -12,6 +12,17 @@ from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import NO_EXPIRY, OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.topics import Topic
+from ottla.common.protocol.messages.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitResponse,
+    OffsetCommitResponsePartition,
+    OffsetCommitResponseTopic,
+)
+from ottla.common.protocol.messages.txn_offset_commit import (
+    TxnOffsetCommitRequestPartition,
+    TxnOffsetCommitResponsePartition,
+)
 from ottla.dialects.kafka.handlers.group_rows import code_of
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.errors import (
@@ -21,14 +32,6 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import TopicPartition
-from ottla.protocol.messages.offset_commit import (
-    OffsetCommitRequest,
-    OffsetCommitRequestPartition,
-    OffsetCommitResponse,
-    OffsetCommitResponsePartition,
-    OffsetCommitResponseTopic,
-)
-from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequestPartition, TxnOffsetCommitResponsePartition
 
 MEMBER_EPOCHS_FROM_VERSION: Final = 9
 TOPIC_IDS_FROM_VERSION: Final = 10

@@ -22,6 +22,17 @@ from ottla.broker.groups.group import GroupType, MemberClaim
 from ottla.broker.groups.offsets import NO_COMMITTED_OFFSET, CommittedOffset
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import overlap
+from ottla.common.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopics,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+    OffsetFetchResponsePartition,
+    OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic,
+    OffsetFetchResponseTopics,
+)
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.errors import (
     CoordinatorLoadInProgress,
@@ -33,17 +44,6 @@ from ottla.errors import (
     UnstableOffsetCommit,
 )
 from ottla.model import NO_OFFSET, TopicPartition
-from ottla.protocol.messages.offset_fetch import (
-    OffsetFetchRequest,
-    OffsetFetchRequestGroup,
-    OffsetFetchRequestTopics,
-    OffsetFetchResponse,
-    OffsetFetchResponseGroup,
-    OffsetFetchResponsePartition,
-    OffsetFetchResponsePartitions,
-    OffsetFetchResponseTopic,
-    OffsetFetchResponseTopics,
-)
 
 GROUP_ERROR_FROM_VERSION: Final = 2
 SEVERAL_GROUPS_FROM_VERSION: Final = 8

@@ -4,16 +4,16 @@ from functools import partial
 
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
-from ottla.errors import KafkaError, TopicAuthorizationFailed
-from ottla.protocol.messages.offset_for_leader_epoch import (
+from ottla.common.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
     OffsetForLeaderPartition,
     OffsetForLeaderTopicResult,
 )
+from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
+from ottla.errors import KafkaError, TopicAuthorizationFailed
 
 
 def handle(request: OffsetForLeaderEpochRequest, context: RequestContext) -> Steps[OffsetForLeaderEpochResponse]:

@@ -24,7 +24,24 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.topics import Topic
-from ottla.clock import Timer
+from ottla.common.clock import Timer
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.flat.produce import (
+    new_partition_produce_response,
+    new_produce_response,
+    new_topic_produce_response,
+)
+from ottla.common.protocol.messages.produce import (
+    BatchIndexAndErrorMessage,
+    PartitionProduceData,
+    PartitionProduceResponse,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
+from ottla.common.protocol.mirror_tag import find_payload
+from ottla.common.records.batch import ATTRIBUTES_AT, CODEC_BITS, HEADER_BYTES
+from ottla.common.records.validation import check_request, has_transactional_batch
 from ottla.dialects.kafka.errors import CloseConnection, error_code
 from ottla.dialects.kafka.handlers.produce_duplicates import DuplicateMerger, is_well_formed
 from ottla.dialects.kafka.handlers.produce_fast_path import start_commit_timeout
@@ -55,23 +72,6 @@ from ottla.errors import (
     error_for_code,
 )
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS, format_uuid
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.flat.produce import (
-    new_partition_produce_response,
-    new_produce_response,
-    new_topic_produce_response,
-)
-from ottla.protocol.messages.produce import (
-    BatchIndexAndErrorMessage,
-    PartitionProduceData,
-    PartitionProduceResponse,
-    ProduceRequest,
-    ProduceResponse,
-    TopicProduceData,
-)
-from ottla.protocol.mirror_tag import find_payload
-from ottla.records.batch import ATTRIBUTES_AT, CODEC_BITS, HEADER_BYTES
-from ottla.records.validation import check_request, has_transactional_batch
 
 if TYPE_CHECKING:
     from ottla.dialects.kafka.handlers.produce_transactional import TransactionalBatches

@@ -7,9 +7,9 @@ partition also has malformed records, the response reports the error of the last
 from collections.abc import Sequence
 from typing import cast, final
 
+from ottla.common.protocol.messages.produce import PartitionProduceData, TopicProduceData
+from ottla.common.records.validation import check_request
 from ottla.errors import KafkaError
-from ottla.protocol.messages.produce import PartitionProduceData, TopicProduceData
-from ottla.records.validation import check_request
 
 type _TopicKey = tuple[str, bytes]
 """Name and id; each API version sets only one."""

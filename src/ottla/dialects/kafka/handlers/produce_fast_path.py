@@ -14,15 +14,15 @@ from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.broker.topics import Topic
-from ottla.clock import Timer
+from ottla.common.clock import Timer
+from ottla.common.protocol.apis import ApiKey
+from ottla.common.protocol.connection import FrameReader
+from ottla.common.protocol.produce_frame import BatchRange, ProduceFrame, read_produce_frame, read_timeout_ms
 from ottla.dialects.kafka.request_stats import ConnectionStats
 from ottla.dialects.kafka.responses import DeferredResponse, EncodedResponse, RequestContext
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError, RequestTimedOut
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.connection import FrameReader
-from ottla.protocol.produce_frame import BatchRange, ProduceFrame, read_produce_frame, read_timeout_ms
 
 TIMEOUT_FACTOR: Final = 1.8
 """For a request's timeout. By default librdkafka asks for 30 s, and itself waits for 60 s."""

@@ -14,6 +14,23 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.audit import AuditEntry, log_change
+from ottla.common.protocol.messages.produce import (
+    PartitionProduceData,
+    PartitionProduceResponse,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceResponse,
+)
+from ottla.common.protocol.mirror import (
+    PRODUCE_VERSION,
+    CopiedPartition,
+    MirrorPartitionState,
+    MirrorRequest,
+    MirrorResponse,
+    as_tags,
+    from_payload,
+)
+from ottla.common.protocol.primitives import DecodeError
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.pending_rows import PendingRows
 from ottla.dialects.kafka.responses import RequestContext, Settled
@@ -27,23 +44,6 @@ from ottla.errors import (
     UnknownTopicId,
 )
 from ottla.model import TopicId
-from ottla.protocol.messages.produce import (
-    PartitionProduceData,
-    PartitionProduceResponse,
-    ProduceRequest,
-    ProduceResponse,
-    TopicProduceResponse,
-)
-from ottla.protocol.mirror import (
-    PRODUCE_VERSION,
-    CopiedPartition,
-    MirrorPartitionState,
-    MirrorRequest,
-    MirrorResponse,
-    as_tags,
-    from_payload,
-)
-from ottla.protocol.primitives import DecodeError
 
 MAX_PAYLOAD_BYTES: Final = 2 * 1024 * 1024
 """The tagged field is decoded in one step."""

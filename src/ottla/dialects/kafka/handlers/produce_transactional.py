@@ -7,11 +7,11 @@ from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.transactions.participant import Verification
+from ottla.common.records.batch import RecordBatch
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.transaction_errors import compatible_error
 from ottla.errors import CoordinatorNotAvailable, InvalidProducerIdMapping, KafkaError, NotEnoughReplicas
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerIdentity, TopicPartition
-from ottla.records.batch import RecordBatch
 
 ADDS_PARTITIONS_FROM_VERSION: Final = 12
 

@@ -1,8 +1,8 @@
 """PushTelemetry v0: client metrics are validated and discarded (KIP-714). Handled but not advertised."""
 
+from ottla.common.protocol.messages.push_telemetry import PushTelemetryRequest, PushTelemetryResponse
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import KafkaError
-from ottla.protocol.messages.push_telemetry import PushTelemetryRequest, PushTelemetryResponse
 
 
 def handle(request: PushTelemetryRequest, context: RequestContext) -> PushTelemetryResponse:

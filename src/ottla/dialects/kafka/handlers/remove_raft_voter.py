@@ -1,8 +1,8 @@
 """RemoveRaftVoter v0 (KIP-853). Always fails: the only voter cannot be removed."""
 
 from ottla.broker.metadata.quorum import refuse_voter_removal
+from ottla.common.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest, RemoveRaftVoterResponse
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest, RemoveRaftVoterResponse
 
 
 def handle(request: RemoveRaftVoterRequest, context: RequestContext) -> RemoveRaftVoterResponse:

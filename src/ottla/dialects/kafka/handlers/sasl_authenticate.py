@@ -1,8 +1,8 @@
 """SaslAuthenticate outside a login, which is always an error. `authentication` handles logins."""
 
+from ottla.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import IllegalSaslState
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 
 
 def handle(request: SaslAuthenticateRequest, context: RequestContext) -> SaslAuthenticateResponse:

@@ -1,9 +1,9 @@
 """SaslHandshake outside a login, which can only start re-authentication. `authentication` handles logins."""
 
+from ottla.common.protocol.codec import Message
+from ottla.common.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import IllegalSaslState
-from ottla.protocol.codec import Message
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 
 
 def handle(request: SaslHandshakeRequest, context: RequestContext) -> Message:

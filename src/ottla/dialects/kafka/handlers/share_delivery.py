@@ -18,6 +18,9 @@ from ottla.broker.share.manager import CLOSE_EPOCH, OPEN_EPOCH, PartitionId, Sha
 from ottla.broker.share.share_partition import AcquiredBatches
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Acknowledgement
+from ottla.common.protocol.messages import share_acknowledge, share_fetch
+from ottla.common.protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
+from ottla.common.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled
 from ottla.errors import (
@@ -29,9 +32,6 @@ from ottla.errors import (
     UnknownTopicId,
 )
 from ottla.model import AcknowledgeType, TopicId
-from ottla.protocol.messages import share_acknowledge, share_fetch
-from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
-from ottla.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
 
 MAX_MEMBER_ID_LENGTH: Final = 36
 BATCH_MODE: Final = 0

@@ -6,18 +6,18 @@ from ottla.broker.groups.share import assignor
 from ottla.broker.groups.share.group import ShareMember
 from ottla.broker.groups.share.heartbeat import ShareHeartbeat
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
-from ottla.dialects.kafka.handlers.group_rows import client_host
-from ottla.dialects.kafka.handlers.share_delivery import check_member_id
-from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
-from ottla.errors import KafkaError, TopicAuthorizationFailed
-from ottla.protocol.messages import share_group_describe as described
-from ottla.protocol.messages.share_group_heartbeat import (
+from ottla.common.protocol.messages import share_group_describe as described
+from ottla.common.protocol.messages.share_group_heartbeat import (
     Assignment,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
     TopicPartitions,
 )
+from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
+from ottla.dialects.kafka.handlers.group_rows import client_host
+from ottla.dialects.kafka.handlers.share_delivery import check_member_id
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
+from ottla.errors import KafkaError, TopicAuthorizationFailed
 
 
 def heartbeat(request: ShareGroupHeartbeatRequest, context: RequestContext) -> Steps[Settled]:

@@ -5,14 +5,14 @@ from typing import Any
 from ottla.acls import Operation, Resource
 from ottla.broker.groups.share.offsets import ShareProgress
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.messages import alter_share_group_offsets as altering
+from ottla.common.protocol.messages import delete_share_group_offsets as deleting
+from ottla.common.protocol.messages import describe_share_group_offsets as describing
 from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import GroupAuthorizationFailed, KafkaError, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, TopicPartition
-from ottla.protocol.messages import alter_share_group_offsets as altering
-from ottla.protocol.messages import delete_share_group_offsets as deleting
-from ottla.protocol.messages import describe_share_group_offsets as describing
 
 
 def describe(request: describing.DescribeShareGroupOffsetsRequest, context: RequestContext) -> Steps[Settled]:

@@ -4,12 +4,12 @@ from typing import Any, Final
 
 from ottla.broker.runtime.share_state import ShareKey, ShareState, StateCall, StateOperation
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.apis import API
+from ottla.common.protocol.share_state import add_entry, read_entry
 from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.model import format_uuid
-from ottla.protocol.apis import API
-from ottla.protocol.share_state import add_entry, read_entry
 
 _CHANGES: Final = {
     StateOperation.INITIALIZE: "share state initialized",

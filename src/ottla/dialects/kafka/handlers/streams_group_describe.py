@@ -11,16 +11,19 @@ from ottla.broker.groups.streams.group import StreamsGroup
 from ottla.broker.groups.streams.member import StreamsMember
 from ottla.broker.groups.streams.tasks import Task, TaskOffsets, task_rows
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import UnsupportedVersion
-from ottla.protocol.internal import streams_group_records as stored
-from ottla.protocol.messages import streams_group_describe as wire
-from ottla.protocol.messages.streams_group_describe import StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
-from ottla.protocol.messages.streams_group_topology_description_update import (
+from ottla.common.protocol.internal import streams_group_records as stored
+from ottla.common.protocol.messages import streams_group_describe as wire
+from ottla.common.protocol.messages.streams_group_describe import (
+    StreamsGroupDescribeRequest,
+    StreamsGroupDescribeResponse,
+)
+from ottla.common.protocol.messages.streams_group_topology_description_update import (
     StreamsGroupTopologyDescriptionUpdateRequest,
     StreamsGroupTopologyDescriptionUpdateResponse,
 )
+from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.errors import UnsupportedVersion
 
 ASSIGNOR: Final = "sticky"
 NOT_REQUESTED: Final = 0

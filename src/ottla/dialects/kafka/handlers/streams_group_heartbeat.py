@@ -16,14 +16,17 @@ from ottla.broker.groups.streams.tasks import Task, TaskOffsets, read_tasks, tas
 from ottla.broker.groups.streams.topology import Topology, check_size
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import Steps
+from ottla.common.protocol.internal import streams_group_records as stored
+from ottla.common.protocol.messages import streams_group_heartbeat as wire
+from ottla.common.protocol.messages.streams_group_heartbeat import (
+    StreamsGroupHeartbeatRequest,
+    StreamsGroupHeartbeatResponse,
+)
 from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.handlers.create_topics import over_quota, unauthorized
 from ottla.dialects.kafka.handlers.group_rows import client_host
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import InvalidRequest, KafkaError, TopicAlreadyExists, TopicAuthorizationFailed
-from ottla.protocol.internal import streams_group_records as stored
-from ottla.protocol.messages import streams_group_heartbeat as wire
-from ottla.protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
 
 CLIENT_TAGS_STATUS_FROM_VERSION: Final = 1
 UNCHANGED: Final = -1

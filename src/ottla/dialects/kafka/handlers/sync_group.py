@@ -6,10 +6,10 @@ From v5 a member must state the group's protocol type and name (KIP-559).
 from typing import Final
 
 from ottla.broker.groups.classic.requests import SyncOutcome, SyncRequest
+from ottla.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 from ottla.dialects.kafka.handlers.group_rows import code_of, complete_once
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import CoordinatorLoadInProgress, InconsistentGroupProtocol, NotCoordinator, RebalanceInProgress
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 
 PROTOCOL_NEEDED_FROM_VERSION: Final = 5
 

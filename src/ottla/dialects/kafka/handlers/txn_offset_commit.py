@@ -11,17 +11,17 @@ from ottla.broker.groups.offset_commits import Outcomes
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.transactions.participant import Verification
-from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP, find_topic, validate_partitions
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
-from ottla.dialects.kafka.transaction_errors import compatible_code
-from ottla.errors import InvalidMetadataError, KafkaError, NotCoordinator
-from ottla.model import NO_SEQUENCE, ProducerIdentity
-from ottla.protocol.messages.txn_offset_commit import (
+from ottla.common.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
+from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP, find_topic, validate_partitions
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
+from ottla.dialects.kafka.transaction_errors import compatible_code
+from ottla.errors import InvalidMetadataError, KafkaError, NotCoordinator
+from ottla.model import NO_SEQUENCE, ProducerIdentity
 
 ADDS_PARTITION_FROM_VERSION: Final = 5
 TOPIC_IDS_FROM_VERSION: Final = 6

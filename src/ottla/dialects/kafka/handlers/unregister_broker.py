@@ -2,9 +2,9 @@
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
+from ottla.common.protocol.messages.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
-from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
 
 
 def handle(request: UnregisterBrokerRequest, context: RequestContext) -> Steps[Settled]:

@@ -2,9 +2,12 @@
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
+from ottla.common.protocol.messages.unregister_controller import (
+    UnregisterControllerRequest,
+    UnregisterControllerResponse,
+)
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
-from ottla.protocol.messages.unregister_controller import UnregisterControllerRequest, UnregisterControllerResponse
 
 
 def handle(request: UnregisterControllerRequest, context: RequestContext) -> Steps[Settled]:

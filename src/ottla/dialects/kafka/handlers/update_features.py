@@ -4,14 +4,14 @@ from ottla.broker.metadata.features import KRAFT_VERSION, METADATA_VERSION
 from ottla.broker.metadata.update_features import FeatureUpdate, UpgradeType
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
-from ottla.dialects.kafka.responses import RequestContext, Settled
-from ottla.errors import KafkaError
-from ottla.protocol.messages.update_features import (
+from ottla.common.protocol.messages.update_features import (
     FeatureUpdateKey,
     UpdatableFeatureResult,
     UpdateFeaturesRequest,
     UpdateFeaturesResponse,
 )
+from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.errors import KafkaError
 
 UPGRADE_TYPES_FROM_VERSION = 1
 

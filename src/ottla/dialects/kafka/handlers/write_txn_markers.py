@@ -1,13 +1,7 @@
 """WriteTxnMarkers v1 and v2: append markers, for a coordinator or to abort a hanging transaction (KIP-664)."""
 
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.audit import log_request
-from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.dialects.kafka.topic_partitions import flatten_partitions, group_by_topic
-from ottla.errors import KafkaError
-from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
-from ottla.protocol.messages.write_txn_markers import (
+from ottla.common.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerPartitionResult,
     WritableTxnMarkerResult,
@@ -15,6 +9,12 @@ from ottla.protocol.messages.write_txn_markers import (
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
+from ottla.dialects.kafka.audit import log_request
+from ottla.dialects.kafka.handlers.group_rows import code_of
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.topic_partitions import flatten_partitions, group_by_topic
+from ottla.errors import KafkaError
+from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
 
 type _Outcomes = dict[TopicPartition, KafkaError | None]
 

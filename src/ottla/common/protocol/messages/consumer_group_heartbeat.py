@@ -1,0 +1,42 @@
+"""ConsumerGroupHeartbeat: join, stay in or leave a consumer group (KIP-848; API key 68)."""
+
+from ottla.common.protocol.schema import Message, Struct, array, int16, int32, string, struct, uuid
+
+
+class TopicPartitions(Struct):
+    topic_id: bytes = uuid()
+    partitions: list[int] = array(int32)
+
+
+class ConsumerGroupHeartbeatRequest(Message, key=68, versions="0-1", flexible="0+"):
+    """A member joins (epoch 0), reports, changes or leaves (epoch -1, static -2). Null means unchanged since last time.
+
+    Version 1 adds subscriptions by pattern and has members choose their own id.
+    """
+
+    group_id: str = string()
+    member_id: str = string()
+    member_epoch: int = int32()
+    instance_id: str | None = string(nullable="0+", default=None)
+    rack_id: str | None = string(nullable="0+", default=None)
+    rebalance_timeout_ms: int = int32(default=-1)
+    subscribed_topic_names: list[str] | None = array(string, nullable="0+", default=None)
+    subscribed_topic_regex: str | None = string("1+", nullable="1+", default=None)
+    server_assignor: str | None = string(nullable="0+", default=None)
+    topic_partitions: list[TopicPartitions] | None = array(TopicPartitions, nullable="0+", default=None)
+
+
+class Assignment(Struct):
+    topic_partitions: list[TopicPartitions] = array(TopicPartitions)
+
+
+class ConsumerGroupHeartbeatResponse(Message, key=68, versions="0-1", flexible="0+"):
+    """The member's epoch and, when it changed, its assignment."""
+
+    throttle_time_ms: int = int32()
+    error_code: int = int16()
+    error_message: str | None = string(nullable="0+", default=None)
+    member_id: str | None = string(nullable="0+", default=None)
+    member_epoch: int = int32()
+    heartbeat_interval_ms: int = int32()
+    assignment: Assignment | None = struct(Assignment, nullable="0+", default=None)
