@@ -24,9 +24,9 @@ from benchmarks.processes import Running, running
 from benchmarks.report import Sheet, publish
 from benchmarks.systems import SYSTEMS, ottla_program, prepare_loadgen
 from benchmarks.target import Target
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.records.builder import BatchBuilder
 from ottla.common.records.compression import Codec
+from ottla.server.broker.metadata.create_topics import TopicSpec
 from ottla.testing.cluster import running_broker
 from tests.support.ports import find_free_port
 

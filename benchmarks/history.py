@@ -17,16 +17,16 @@ from typing import Any, Final
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, Target, own_broker
 from benchmarks.wire import Connection, Frame, check_produced
-from ottla.broker.groups.offsets import CommittedOffset, offset_record
-from ottla.broker.groups.shard import encode_group_record
-from ottla.broker.transactions.state import Status, Transaction, encode_transaction
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.protocol.internal import share_state_records as share
 from ottla.common.protocol.internal.framing import encode_coordinator_key, encode_versioned
 from ottla.common.records.hashing import coordinator_partition, share_partition_key
-from ottla.dialects.kafka.handlers.produce import ADMIN_CLIENT_ID
-from ottla.engine import StateRecord
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, TopicPartition, format_uuid
+from ottla.server.broker.groups.offsets import CommittedOffset, offset_record
+from ottla.server.broker.groups.shard import encode_group_record
+from ottla.server.broker.transactions.state import Status, Transaction, encode_transaction
+from ottla.server.dialects.kafka.handlers.produce import ADMIN_CLIENT_ID
+from ottla.server.storage_interface import StateRecord
 from tests.support import wire
 from tests.support.batches import batch
 from tests.support.share import build

@@ -20,9 +20,9 @@ from benchmarks.report import Sheet, progress, publish
 from ottla.client import ProducerSettings
 from ottla.client.sync import Admin, Producer
 from ottla.common.schemas.wire import guid_of
-from ottla.registry.model import Content, Version
-from ottla.registry.storage.records import put_version
-from ottla.registry.storage.topic import TOPIC
+from ottla.server.registry.model import Content, Version
+from ottla.server.registry.storage.records import put_version
+from ottla.server.registry.storage.topic import TOPIC
 from tests.support.process import OTTLA, started
 
 SIZES: Final = (100, 10_000)

@@ -31,7 +31,7 @@ if find_spec("hypothesis"):  # the tests of a wheel run without it
     settings.load_profile("untimed")
 
 # Stalls are measured in real time, so a busy machine can add their warning to any test's log.
-STALL_LOGGER = logging.getLogger("ottla.broker.runtime.stalls")
+STALL_LOGGER = logging.getLogger("ottla.server.broker.runtime.stalls")
 STALL_LOGGER.disabled = True
 
 

@@ -12,7 +12,7 @@ import pytest
 from ottla import launcher
 from ottla.common.health.health import Health
 from ottla.common.system import child_watchdog
-from ottla.web import supervisor
+from ottla.server.web import supervisor
 from tests.support.polling import until
 
 
@@ -36,14 +36,14 @@ def test_only_a_silent_child_is_killed():
 def test_a_frozen_application_is_not_started_as_an_interpreter(monkeypatch):
     monkeypatch.setattr(launcher, "HAS_INTERPRETER", False)
     with pytest.raises(OSError, match="frozen"):
-        launcher.start(launcher.program("ottla.storage.worker"))
+        launcher.start(launcher.program("ottla.server.storage.worker"))
 
 
 def test_an_http_process_that_hangs_is_reported_and_replaced(monkeypatch):
     async def run(listener, client):
         health, calls = Health(), {"target": lambda: asyncio.sleep(0, "no console")}
         task = asyncio.create_task(
-            supervisor.supervise("ottla.console.embedded.worker", listener, calls, logging.getLogger(), health)
+            supervisor.supervise("ottla.server.console.embedded.worker", listener, calls, logging.getLogger(), health)
         )
         try:
             (problem,) = await until(health.problems)
@@ -76,7 +76,7 @@ def test_an_http_process_that_crashes_before_it_serves_stays_a_problem(caplog):
     async def run(listener, client):
         key_store = {"ssl.keystore.location": "missing.pem"}
         task = asyncio.create_task(
-            supervisor.supervise("ottla.registry.worker", listener, {}, logging.getLogger(), Health(), key_store)
+            supervisor.supervise("ottla.server.registry.worker", listener, {}, logging.getLogger(), Health(), key_store)
         )
         try:
             await until(lambda: is_dropped(client) or "resolved" in caplog.text)

@@ -18,7 +18,15 @@ pytestmark = pytest.mark.slow
 LIST_AT_EXIT = "import atexit, sys; atexit.register(lambda: print('\\nmodules:', *sys.modules))\n"
 SEND_ONE_RECORD = "from ottla.client import sync\nwith sync.Producer(ADDRESS) as producer: producer.send('t', b'x')"
 
-NEVER_NEEDED = {"difflib", "hashlib", "httpx", "ipaddress", "rich", "ottla.broker", "ottla.common.schemas.json_text"}
+NEVER_NEEDED = {
+    "difflib",
+    "hashlib",
+    "httpx",
+    "ipaddress",
+    "rich",
+    "ottla.server.broker",
+    "ottla.common.schemas.json_text",
+}
 PRODUCER, CONSUMER, WORKER = "ottla.client.producer.producer", "ottla.client.consumer", "ottla.client.worker.worker"
 SHARE_GROUP_MESSAGES, CSV_INPUT = (
     "ottla.common.protocol.messages.share_group_describe",
@@ -105,7 +113,7 @@ def test_a_test_broker_starts_without_the_code_for_groups():
     modules = imported_by(command("run --", sys.executable, "-V"))
 
     assert "ottla.testing.host" in modules
-    assert not modules & {"ottla.broker.groups.group", "ottla.broker.groups.coordinator", PRODUCER}
+    assert not modules & {"ottla.server.broker.groups.group", "ottla.server.broker.groups.coordinator", PRODUCER}
 
 
 @pytest.mark.parametrize(("fixture", "most_modules"), [("", 3), ("ottla_broker", 68)], ids=["unused", "used"])
@@ -116,7 +124,7 @@ def test_pytest_imports_little_for_the_plugin(tmp_path, monkeypatch, fixture, mo
 
     modules = imported_by("import pytest; assert not pytest.main(['-p', 'ottla.testing.plugin'])", folder=tmp_path)
 
-    assert "ottla.broker" not in modules
+    assert "ottla.server.broker" not in modules
     assert len(own(modules)) <= most_modules, own(modules)
 
 

@@ -9,13 +9,13 @@ from typing import Final
 import asyncpg
 
 from benchmarks.target import LoadFailed
-from ottla.cluster.data.block_cache import READ_AHEAD_BYTES
-from ottla.cluster.data.segments import BLOCK_BYTES
-from ottla.cluster.data.tasks import for_each
-from ottla.cluster.store.database_store import CHUNK_BYTES
-from ottla.cluster.store.object_store import ObjectStore
 from ottla.common.system.system import retain_freed_memory
-from ottla.storage.remote import SealedSegment
+from ottla.server.cluster.data.block_cache import READ_AHEAD_BYTES
+from ottla.server.cluster.data.segments import BLOCK_BYTES
+from ottla.server.cluster.data.tasks import for_each
+from ottla.server.cluster.store.database_store import CHUNK_BYTES
+from ottla.server.cluster.store.object_store import ObjectStore
+from ottla.server.storage.remote import SealedSegment
 
 _SELECT: Final = "select data from ottla.chunk where object_key = $1 and number between $2 and $3"
 

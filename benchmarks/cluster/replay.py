@@ -24,13 +24,13 @@ from benchmarks.loads import touch_memory
 from benchmarks.report import Sheet, progress, publish
 from benchmarks.target import own_broker
 from benchmarks.wire import TIMEOUT_S
-from ottla.cluster.data.block_cache import READ_AHEAD_BLOCKS
-from ottla.cluster.data.partition import SEAL_BYTES
-from ottla.cluster.data.sealer import EARLY_SEAL_BYTES
-from ottla.cluster.data.segments import COLUMNS
-from ottla.cluster.store.database_store import CONNECTIONS, DATABASE_STORE
 from ottla.common.system.system import new_event_loop
-from ottla.storage.remote import SealedSegment
+from ottla.server.cluster.data.block_cache import READ_AHEAD_BLOCKS
+from ottla.server.cluster.data.partition import SEAL_BYTES
+from ottla.server.cluster.data.sealer import EARLY_SEAL_BYTES
+from ottla.server.cluster.data.segments import COLUMNS
+from ottla.server.cluster.store.database_store import CONNECTIONS, DATABASE_STORE
+from ottla.server.storage.remote import SealedSegment
 
 STORES: Final = (DATABASE_STORE, "s3")
 MIN_MEGABYTES: Final = 100

@@ -12,9 +12,9 @@ from typing import Final
 import asyncpg
 
 from benchmarks.processes import cpu_seconds
-from ottla.cluster.data.committer import MAX_UPLOADS, OBJECT_BYTES
-from ottla.cluster.data.tasks import for_each
-from ottla.cluster.store.object_store import ObjectStore
+from ottla.server.cluster.data.committer import MAX_UPLOADS, OBJECT_BYTES
+from ottla.server.cluster.data.tasks import for_each
+from ottla.server.cluster.store.object_store import ObjectStore
 from tests.cluster.services import Postgres, SeaweedFS
 
 _DATABASE_COUNTERS: Final = "select sum(ottla.last_commit(id, seq)), pg_current_wal_lsn() - '0/0' from ottla.lease"

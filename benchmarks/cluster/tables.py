@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from benchmarks.report import format_table
-from ottla.cluster.data.committer import BUSY_LINGER_SECONDS
 from ottla.common.config.broker_config import BrokerConfig
+from ottla.server.cluster.data.committer import BUSY_LINGER_SECONDS
 
 type Figures = dict[str, float]
 

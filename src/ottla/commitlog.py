@@ -27,7 +27,7 @@ from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 from ottla.errors import CorruptMessage, KafkaStorageError, MessageTooLarge
-from ottla.storage.fs.files import File, FileSystem, LocalFileSystem
+from ottla.server.storage.fs.files import File, FileSystem, LocalFileSystem
 
 _log = logging.getLogger(__name__)
 

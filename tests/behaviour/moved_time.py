@@ -17,7 +17,7 @@ from unittest.mock import patch
 GRACE_SECONDS: Final = 0.002
 """How long a byte may be on its way from one socket of the process to another."""
 
-EVERY_SECOND: Final = ("ottla.server.TICK_SECONDS", "ottla.storage.directory_watch.CHECK_SECONDS")
+EVERY_SECOND: Final = ("ottla.server.server.TICK_SECONDS", "ottla.server.storage.directory_watch.CHECK_SECONDS")
 """The broker's checks for hangs and lost directories. They would cost `GRACE_SECONDS` per skipped second."""
 
 Selected = list[tuple[selectors.SelectorKey, int]]

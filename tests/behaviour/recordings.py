@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from ottla.common.config.broker_config import BrokerConfig
-from ottla.server import Server
+from ottla.server.server import Server
 from tests.behaviour.moved_time import LoopClock, MovedTimeLoop, Threads
 from tests.behaviour.recorded_broker import RECORDED_WITH
 from tests.behaviour.replayer import await_coordinator
@@ -29,7 +29,7 @@ async def recorded_server(overrides):
         }
         loop = asyncio.get_running_loop()
         assert isinstance(loop, MovedTimeLoop)
-        with patch("ottla.broker.runtime.threads.ThreadPoolExecutor", Threads):
+        with patch("ottla.server.broker.runtime.threads.ThreadPoolExecutor", Threads):
             server = Server(BrokerConfig.from_properties(settings), clock=LoopClock(loop))
         server._offload._kernel._is_unavailable = True  # the loop would move the time past fsyncs that it cannot see
         await server.start()

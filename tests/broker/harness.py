@@ -3,9 +3,9 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from ottla.broker.fetch.plan import FetchEntry
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.model import ZERO_TOPIC_ID
+from ottla.server.broker.fetch.plan import FetchEntry
+from ottla.server.broker.metadata.create_topics import TopicSpec
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.support.batches import writable_batch

@@ -12,19 +12,19 @@ pytestmark = pytest.mark.slow
 PROGRAM = """
 import sys
 from pathlib import Path
-from ottla.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.router import Router
 from ottla.common.protocol.apis import ApiKey
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 harness, route = HandlerHarness(Path(sys.argv[1])), Router().find(ApiKey[sys.argv[2]])
-assert "ottla.broker.groups.coordinator" not in sys.modules
+assert "ottla.server.broker.groups.coordinator" not in sys.modules
 counts = [len(sys.modules)]
 for wait in route.handle(route.request(), harness.context(route.min_version)):
     counts.append(len(sys.modules))
     if wait is not None:
         harness.store.tickets[-1].settle()
 counts.append(len(sys.modules))
-assert "ottla.broker.groups.coordinator" in sys.modules
+assert "ottla.server.broker.groups.coordinator" in sys.modules
 print(max(after - before for before, after in zip(counts, counts[1:])))
 """
 

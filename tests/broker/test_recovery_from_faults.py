@@ -8,13 +8,13 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
-from ottla.broker.metadata.controller import MANY_PARTITIONS
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.records.jafka import build_set
 from ottla.errors import CoordinatorNotAvailable, KafkaStorageError, NotCoordinator
 from ottla.model import format_uuid
-from ottla.storage.tools.repair import repair_partition
+from ottla.server.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
+from ottla.server.broker.metadata.controller import MANY_PARTITIONS
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.storage.tools.repair import repair_partition
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import GROUP
 from tests.simulation.clients.producers import TransactionalProducer
@@ -158,7 +158,9 @@ async def test_compaction_is_reported_until_its_compiled_modules_can_be_loaded(w
     for _ in range(2):
         await client.append(topic.partitions[0])
         await asyncio.sleep(1)
-    with patch.dict(sys.modules, {"ottla.storage.cleanup.cleaner": None}):  # raises `ImportError`, as dlopen does
+    with patch.dict(
+        sys.modules, {"ottla.server.storage.cleanup.cleaner": None}
+    ):  # raises `ImportError`, as dlopen does
         await asyncio.sleep(MINUTE)
         assert "compaction cannot start" in problems(world)
     await asyncio.sleep(2)
@@ -211,7 +213,7 @@ async def test_the_directory_of_a_moved_log_is_recorded_once_the_disk_works(worl
 async def test_the_directory_of_a_moved_log_is_recorded_after_a_failed_import(world, client):
     await client.create("t", 1, {})
     broker, directory_id = world.machine.process.server.broker, b"d" * 16
-    with patch("ottla.broker.metadata.controller.decide_assign_directory", side_effect=NO_DESCRIPTORS):
+    with patch("ottla.server.broker.metadata.controller.decide_assign_directory", side_effect=NO_DESCRIPTORS):
         broker._note_moved(broker.partition("t", 0).topic_partition, directory_id)
     await asyncio.sleep(5)
     assert broker.image.topic("t").partitions[0].directories == (directory_id,)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.refused_times import INTERVAL_SECONDS, MAX_TOPICS
 from ottla.errors import RecordValidationFailed
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.refused_times import INTERVAL_SECONDS, MAX_TOPICS
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.batches import writable_batch
 

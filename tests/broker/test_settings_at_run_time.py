@@ -6,14 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.broker import Broker
-from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.metadata.create_partitions import GrownTopic
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.reassign_partitions import RequestedReassignment
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.config.resource_type import ResourceType
-from ottla.engine import Ticket
 from ottla.errors import (
     InvalidReplicaAssignment,
     InvalidReplicationFactor,
@@ -22,6 +15,13 @@ from ottla.errors import (
     MessageTooLarge,
 )
 from ottla.model import TimestampType
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.metadata.alter_configs import ConfigAlteration
+from ottla.server.broker.metadata.create_partitions import GrownTopic
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.reassign_partitions import RequestedReassignment
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.storage_interface import Ticket
 from ottla.testing.cluster import running_broker
 from tests.support.batches import append_values
 

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from ottla.broker.mirror import append_copies
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Consumer, Producer, ProducerSettings
 from ottla.common.config.mirror_mark import MirrorMark
 from ottla.common.protocol.messages.produce import ProduceResponse
 from ottla.errors import KafkaStorageError, OutOfSpace
+from ottla.server.broker.mirror import append_copies
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from tests.dialects.jafka import harness as jafka
 from tests.support.batches import batch
 from tests.support.wire import on_broker, produce_request

@@ -13,7 +13,7 @@ JAFKA = {"ottla.format": "jafka"}
 def without_jafka_modules():
     """Fail the first use of the format, as its import does at the limit of open files."""
     error = OSError(errno.EMFILE, "Too many open files")
-    return patch("ottla.storage.jafka.manager.JafkaLogs.__init__", side_effect=error)
+    return patch("ottla.server.storage.jafka.manager.JafkaLogs.__init__", side_effect=error)
 
 
 @simulated()

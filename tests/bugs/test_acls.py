@@ -5,8 +5,6 @@ import logging
 import pytest
 
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, AclFilter, Operation, Pattern, Permission, Resource
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Admin, Producer, sync
 from ottla.client.admin.users import QuotaEntity
 from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
@@ -16,6 +14,8 @@ from ottla.common.protocol.messages.list_offsets import ListOffsetsPartition, Li
 from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic
 from ottla.errors import ClusterAuthorizationFailed, InvalidRequest
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from ottla.testing.cluster import broker_in_thread
 from tests.support.acls import AS_SUPER_USER, AUTHORIZER, grant, revoke
 from tests.support.batches import batch
@@ -146,7 +146,7 @@ async def test_errors_do_not_reveal_whether_a_topic_exists(broker, topic):
 async def test_a_denial_is_one_log_line_and_a_filtered_listing_none(broker, caplog):
     """redpanda#21552."""
     with_topic(broker)
-    with caplog.at_level(logging.INFO, "ottla.broker.security.authorizer"):
+    with caplog.at_level(logging.INFO, "ottla.server.broker.security.authorizer"):
         assert (await broker.request(MetadataRequest(topics=None), 12)).topics == []
         await broker.produce(TOPIC, batch(b"v"))
         await broker.request(produce_request({TOPIC: dict.fromkeys(range(3), batch(b"v"))}), 12)

@@ -13,8 +13,8 @@ import pytest
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.model import MAX_TIMESTAMP, AppendOrigin, TopicPartition
-from ottla.server import StartError
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.server import StartError
+from ottla.server.storage.fs.files import LocalFileSystem
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from tests.storage.harness import make_batch, make_manager
 from tests.support.batches import batch

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from ottla.common.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.errors import KafkaStorageError
-from ottla.server import Server
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.server import Server
 from tests.storage.disks import FaultyDisk
 from tests.support.batches import batch
 from tests.support.small_disk import SmallDisk

@@ -15,7 +15,7 @@ from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest, De
 from ottla.common.protocol.messages.fetch import ForgottenTopic
 from ottla.common.protocol.messages.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest
 from ottla.common.protocol.messages.metadata import MetadataRequest
-from ottla.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.router import Router
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.batches import batch
 from tests.support.group_wire import GROUP_SETTINGS, Member, commit, find_coordinator, form_group
@@ -128,7 +128,7 @@ def test_deleted_resources_leave_no_memory_or_files_behind(
     """KAFKA-8392 "Fix old metrics leakage", KAFKA-5544 "LastStableOffsetLag metric should be removed when partition is
     deleted", KAFKA-7660 (sensors that stay): what lives long among things that do not grew until it died."""
     Router().served()  # imports what is not asked for below, which would count as well
-    monkeypatch.setattr("ottla.broker.admin.telemetry.REMEMBERED_CLIENTS", 10)
+    monkeypatch.setattr("ottla.server.broker.admin.telemetry.REMEMBERED_CLIENTS", 10)
     come_and_go = COMINGS_AND_GOINGS[what]
     settings = {**SETTINGS, "log.dirs": str(tmp_path), "producer.id.expiration.ms": "3000"}
 

@@ -7,9 +7,9 @@ import pytest
 
 from ottla.common.protocol.messages.fetch import PartitionData
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.engine import Ticket
 from ottla.errors import InvalidTxnState
 from ottla.model import LATEST_TIMESTAMP, AppendOrigin, TopicPartition
+from ottla.server.storage_interface import Ticket
 from tests.support.batches import batch
 from tests.support.wire import WireBroker, batches_of, on_broker, produce_request
 

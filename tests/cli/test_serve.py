@@ -51,17 +51,17 @@ def test_startup_imports_no_unneeded_modules(tmp_path: Path) -> None:
         "ctypes",
         "encodings.idna",
         "ipaddress",
-        "ottla.broker.admin.administration",
-        "ottla.broker.groups.coordinator",
-        "ottla.broker.admin.loggers",
-        "ottla.broker.admin.telemetry",
+        "ottla.server.broker.admin.administration",
+        "ottla.server.broker.groups.coordinator",
+        "ottla.server.broker.admin.loggers",
+        "ottla.server.broker.admin.telemetry",
         "ottla.client",
         "ottla.common.config.alter",
         "ottla.common.config.describe",
         "ottla.common.config.documentation",
-        "ottla.dialects.jafka.session",
-        "ottla.storage.cleanup.cleaner",
-        "ottla.storage.cleanup.retention",
+        "ottla.server.dialects.jafka.session",
+        "ottla.server.storage.cleanup.cleaner",
+        "ottla.server.storage.cleanup.retention",
         "random",
         "shutil",
         "uuid",
@@ -70,7 +70,7 @@ def test_startup_imports_no_unneeded_modules(tmp_path: Path) -> None:
         "import asyncio, sys\n"
         "from ottla.cli.serve.command import read_config, serve_parser\n"
         "async def start(words):\n"
-        "    from ottla.server import Server\n"
+        "    from ottla.server.server import Server\n"
         "    server = Server(read_config(serve_parser().parse_args(words)))\n"
         "    await server.start()\n"
         f"    found = {unused!r} & set(sys.modules)\n"

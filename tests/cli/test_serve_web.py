@@ -14,7 +14,7 @@ from ottla.cli.serve.config import adopt_web_settings, read_config
 from ottla.cli.serve.port import load_port_tls
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.security.development import create_setup
-from ottla.web.listening import listen
+from ottla.server.web.listening import listen
 from tests.security.support import BROKER, key_store
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port

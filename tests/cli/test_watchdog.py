@@ -24,7 +24,7 @@ def hurried(preparation):
     """Return a command for `ottla` whose limits pass a hundred times sooner, after `preparation` has run."""
     code = f"""
 import asyncio, os, threading
-from ottla import server
+from ottla.server import server
 from ottla.cli import main
 from ottla.cli.serve import watchdog
 from ottla.cli.common import queued_output

@@ -5,14 +5,14 @@ import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from ottla.cluster.limits import DEFAULT_LEASE_SECONDS
+from ottla.server.cluster.limits import DEFAULT_LEASE_SECONDS
 from tests.interop.brokers import OttlaBroker
 from tests.support.ports import free_ports
 
 LEASE_SECONDS = DEFAULT_LEASE_SECONDS
 LONG_LEASE = {"ottla.cluster.lease.ms": "10000"}
 """For tests without a failover whose requests are not retried. The default lease can lapse in a pause of 2 s."""
-WITH_QUICK_CHECKS = """import runpy, ottla.cluster.limits as limits
+WITH_QUICK_CHECKS = """import runpy, ottla.server.cluster.limits as limits
 limits.ROUND_SECONDS = 0.75
 runpy.run_module("ottla.cli.main", run_name="__main__", alter_sys=True)"""
 

@@ -15,7 +15,7 @@ import pytest
 from ottla.cli.commands.ready import why_not_ready
 from ottla.cli.common.cluster_services import DATABASE, STORE, existing_cluster
 from ottla.client import sync
-from ottla.cluster.tools.health import read_health
+from ottla.server.cluster.tools.health import read_health
 from tests.broker.transactions.harness import PARTITIONS
 from tests.broker.transactions.history import COMMITTED, History
 from tests.cluster.brokers import LEASE_SECONDS, Cluster

@@ -19,7 +19,7 @@ from tests.support.web import request, standalone_console
 
 @asynchronous
 async def test_the_problem_of_another_broker_is_shown(tmp_path, cluster_settings, database_store, monkeypatch):
-    monkeypatch.setattr("ottla.console.queries.health.MAX_SECONDS", 60)
+    monkeypatch.setattr("ottla.server.console.queries.health.MAX_SECONDS", 60)
     async with (
         monitored(tmp_path / "1", cluster_settings) as first,
         monitored(tmp_path / "2", {**cluster_settings, "node.id": "2"}) as second,
@@ -66,7 +66,7 @@ async def test_a_console_with_logins_names_an_outage_of_the_database(
         return await client.post("/login", data=form, follow_redirects=True)
 
     monkeypatch.setattr("tests.console.support.PATIENT", replace(PATIENT, api_timeout_ms=0))  # no retries
-    monkeypatch.setattr("ottla.console.queries.health.MAX_SECONDS", 60)
+    monkeypatch.setattr("ottla.server.console.queries.health.MAX_SECONDS", 60)
     async with monitored(tmp_path, cluster_settings | SASL) as running:
         console = partial(visiting, running.address, mechanisms=["PLAIN"])
         async with console() as earlier, console() as later:

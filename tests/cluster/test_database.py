@@ -8,12 +8,12 @@ from dataclasses import replace
 import asyncpg
 import pytest
 
-from ottla.cluster.database import stalled_sessions
-from ottla.cluster.database.sessions import Database
-from ottla.cluster.database.url import parse_database_url
-from ottla.cluster.errors import ClusterError, DatabaseError
-from ottla.cluster.limits import COMMAND_LIMITS
-from ottla.cluster.services import open_services
+from ottla.server.cluster.database import stalled_sessions
+from ottla.server.cluster.database.sessions import Database
+from ottla.server.cluster.database.url import parse_database_url
+from ottla.server.cluster.errors import ClusterError, DatabaseError
+from ottla.server.cluster.limits import COMMAND_LIMITS
+from ottla.server.cluster.services import open_services
 from tests.cluster.proxy import Proxy
 from tests.cluster.services import PgBouncer, Postgres
 from tests.cluster.tools.harness import contents, fill, serve

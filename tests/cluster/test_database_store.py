@@ -6,12 +6,12 @@ from contextlib import closing
 
 import pytest
 
-from ottla.cluster.data.collector import delete_delay_ms
-from ottla.cluster.errors import ClusterError, CorruptData, StoreError
-from ottla.cluster.services import open_services
-from ottla.cluster.store import database_store
-from ottla.cluster.store.database_store import CHUNK_BYTES, CONNECTIONS
 from ottla.common.config.broker_config import BrokerConfig
+from ottla.server.cluster.data.collector import delete_delay_ms
+from ottla.server.cluster.errors import ClusterError, CorruptData, StoreError
+from ottla.server.cluster.services import open_services
+from ottla.server.cluster.store import database_store
+from ottla.server.cluster.store.database_store import CHUNK_BYTES, CONNECTIONS
 from tests.cluster.services import Postgres
 from tests.support.polling import until
 

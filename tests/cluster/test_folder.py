@@ -5,10 +5,10 @@ import resource
 
 import pytest
 
-from ottla.cluster.errors import StoreError, StoreRefused
-from ottla.cluster.services import MARKER_KEY
-from ottla.cluster.store.folder import Folder
-from ottla.cluster.store.object_store import ObjectStore
+from ottla.server.cluster.errors import StoreError, StoreRefused
+from ottla.server.cluster.services import MARKER_KEY
+from ottla.server.cluster.store.folder import Folder
+from ottla.server.cluster.store.object_store import ObjectStore
 
 
 class Share:

@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from ottla.cluster.tools.health import read_health
+from ottla.server.cluster.tools.health import read_health
 from tests.cluster.control.harness import Nodes, clustered, until_reported
 from tests.cluster.services import Postgres
 from tests.support.polling import until

@@ -12,7 +12,7 @@ from tests.security.support import asynchronous
 @asynchronous
 async def test_each_series_is_reported_once_and_lag_covers_remote_partitions(tmp_path, cluster_settings, monkeypatch):
     for limit in ("lag.LOOKUP_SECONDS", "remote_logs.TIMEOUT_SECONDS"):  # a scrape omits what takes longer
-        monkeypatch.setattr(f"ottla.metrics.{limit}", 60)
+        monkeypatch.setattr(f"ottla.server.metrics.{limit}", 60)
     settings = {**cluster_settings, **LONG_LEASE, "offsets.topic.num.partitions": "1"}
     async with (
         monitored(tmp_path / "1", settings) as first,

@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.cluster.database import migrations
-from ottla.cluster.errors import ClusterError, DatabaseError
-from ottla.cluster.limits import COMMAND_LIMITS
-from ottla.cluster.services import open_services
+from ottla.server.cluster.database import migrations
+from ottla.server.cluster.errors import ClusterError, DatabaseError
+from ottla.server.cluster.limits import COMMAND_LIMITS
+from ottla.server.cluster.services import open_services
 
 ADD_COLUMN = "alter table lease add column note text"
 

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import pytest
 import uvloop
 
-from ottla.cluster.database import progress
-from ottla.cluster.database.sessions import Database
-from ottla.cluster.errors import DatabaseError
-from ottla.cluster.limits import COMMAND_LIMITS, Limits
+from ottla.server.cluster.database import progress
+from ottla.server.cluster.database.sessions import Database
+from ottla.server.cluster.errors import DatabaseError
+from ottla.server.cluster.limits import COMMAND_LIMITS, Limits
 from tests.cluster.degraded.services import SlowLink
 from tests.cluster.proxy import Proxy
 from tests.support.polling import until

@@ -7,9 +7,9 @@ import pytest
 
 from ottla.cli.serve.check import check_settings
 from ottla.cli.serve.command import read_config, serve_parser
-from ottla.cluster.services import read_urls
 from ottla.common.config.values import ConfigError
-from ottla.server import Server, StartError
+from ottla.server.cluster.services import read_urls
+from ottla.server.server import Server, StartError
 from tests.support.process import command, refused
 
 VALID = "postgresql://ottla:secret@127.0.0.1:1/ottla"

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.cluster.database.sessions import Database
-from ottla.cluster.errors import ClusterError, CorruptData, DatabaseError, MissingObject, StoreError
-from ottla.cluster.limits import COMMAND_LIMITS
-from ottla.cluster.services import MARKER_KEY, open_services
-from ottla.cluster.store.interface import PART_BYTES
-from ottla.cluster.store.object_store import ObjectStore
+from ottla.server.cluster.database.sessions import Database
+from ottla.server.cluster.errors import ClusterError, CorruptData, DatabaseError, MissingObject, StoreError
+from ottla.server.cluster.limits import COMMAND_LIMITS
+from ottla.server.cluster.services import MARKER_KEY, open_services
+from ottla.server.cluster.store.interface import PART_BYTES
+from ottla.server.cluster.store.object_store import ObjectStore
 from tests.cluster.services import SECRET_KEY
 from tests.support.polling import until
 from tests.support.ports import free_ports
@@ -240,7 +240,7 @@ def test_an_object_in_a_folder_is_synced_with_its_directories(database_url, tmp_
     async def scenario():
         database, store, *_ = await open_services(database_url, tmp_path.as_uri())
         with closing(database):
-            monkeypatch.setattr("ottla.cluster.store.folder.LocalFileSystem", lambda: filesystem)
+            monkeypatch.setattr("ottla.server.cluster.store.folder.LocalFileSystem", lambda: filesystem)
             await store.put("a/b/1", b"records")
 
     synced = []

@@ -14,14 +14,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
-from ottla.cluster.limits import COMMAND_LIMITS, Limits
-from ottla.cluster.services import open_services
-from ottla.cluster.store.interface import PART_BYTES
-from ottla.cluster.store.object_store import ObjectStore
-from ottla.cluster.store.transfers import TransferQueue
 from ottla.common.health.waits import BACKGROUND_SECONDS
 from ottla.common.security.tls import certificates
+from ottla.server.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
+from ottla.server.cluster.limits import COMMAND_LIMITS, Limits
+from ottla.server.cluster.services import open_services
+from ottla.server.cluster.store.interface import PART_BYTES
+from ottla.server.cluster.store.object_store import ObjectStore
+from ottla.server.cluster.store.transfers import TransferQueue
 
 MIB = 1 << 20
 PACKET_BYTES = 16 << 10

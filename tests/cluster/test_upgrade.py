@@ -7,10 +7,10 @@ from contextlib import ExitStack, closing
 import pytest
 
 from ottla.client import sync
-from ottla.cluster.database.migrations import MIGRATIONS
-from ottla.cluster.services import open_services
-from ottla.cluster.tools.check import check_cluster
-from ottla.cluster.tools.store_move import move_store
+from ottla.server.cluster.database.migrations import MIGRATIONS
+from ottla.server.cluster.services import open_services
+from ottla.server.cluster.tools.check import check_cluster
+from ottla.server.cluster.tools.store_move import move_store
 from tests.cluster.brokers import LONG_LEASE, Cluster
 from tests.cluster.numbers import NUMBERED_PARTITIONS, TOPIC, Numbers, spawn
 from tests.released.history import LATEST, RELEASES, MissingHistory, extract, facts_of, oldest_and_latest

@@ -13,10 +13,6 @@ from typing import NamedTuple
 
 import pytest
 
-from ottla.broker.groups.group import GroupType
-from ottla.broker.groups.group_settings import LiveGroupSettings
-from ottla.broker.metadata.client_quotas import CONNECTION_RATE
-from ottla.broker.security import quotas
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.broker_settings import LISTENER_SETTINGS
 from ottla.common.config.documentation import SECTIONS, has_effect
@@ -25,6 +21,10 @@ from ottla.common.config.group_settings import BOUNDS, GROUP_SETTINGS
 from ottla.common.config.java_classes import BUILT_IN_CLASSES
 from ottla.common.config.setting import Scope, inheritors
 from ottla.common.config.topic_settings import TOPIC_SETTINGS
+from ottla.server.broker.groups.group import GroupType
+from ottla.server.broker.groups.group_settings import LiveGroupSettings
+from ottla.server.broker.metadata.client_quotas import CONNECTION_RATE
+from ottla.server.broker.security import quotas
 from tests.support.collector import without_full_collections
 
 SOURCE = Path(__file__).parents[2] / "src" / "ottla"

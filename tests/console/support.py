@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import httpx
 
-from ottla.console.app import Console
-from ottla.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
+from ottla.server.console.app import Console
+from ottla.server.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
 
 PATIENT = replace(CLIENT_DEFAULTS, api_timeout_ms=60_000)
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ottla.client import Admin
-from ottla.console.queries.activity import Activity
+from ottla.server.console.queries.activity import Activity
 from ottla.testing.clock import ManualClock
 
 

@@ -13,7 +13,7 @@ from urllib.parse import urljoin
 import pytest
 
 from ottla.client.sync import Admin, Producer
-from ottla.console.app import ACTIONS, VIEWS
+from ottla.server.console.app import ACTIONS, VIEWS
 from ottla.testing import EmbeddedBroker
 from tests.support.polling import wait_until
 from tests.support.process import OTTLA, command, launched, refused, serving
@@ -138,7 +138,7 @@ def test_both_consoles_log_a_successful_resend(server):
                 lambda it=console, job=job: 'data-phase="ready"' in request(it, job).text, "the search has ended"
             )
             request(console, job, form)
-            line = f"INFO ottla.console: a visitor resent {count} of {count} records"
+            line = f"INFO ottla.server.console: a visitor resent {count} of {count} records"
             wait_until(lambda it=console, line=line: line in it.printed, "the result is logged")
 
 
@@ -223,4 +223,4 @@ def test_probes_do_not_depend_on_the_process_of_the_pages(tmp_path):
 def test_nothing_is_imported_without_http(tmp_path):
     arguments = [sys.executable, "-X", "importtime", *command(tmp_path / "data")[1:]]
     with serving(arguments) as broker:
-        assert not re.search("ottla.console|starlette|uvicorn|jinja2|prometheus", broker.printed)
+        assert not re.search("ottla.server.console|starlette|uvicorn|jinja2|prometheus", broker.printed)

@@ -4,14 +4,14 @@ import asyncio
 import html
 import re
 
-from ottla.console import cursors
+from ottla.server.console import cursors
 from tests.console.support import rows, visiting
 
 
 def test_a_long_cursor_is_stored_and_its_loss_is_reported(ottla_broker, monkeypatch):
     monkeypatch.setattr(cursors, "MAX_INLINE_LENGTH", 0)
     monkeypatch.setattr(cursors, "CAPACITY", 1)
-    monkeypatch.setattr("ottla.console.pages.selection.PAGE_ROWS", 1)
+    monkeypatch.setattr("ottla.server.console.pages.selection.PAGE_ROWS", 1)
     ottla_broker.create_topic("t", partitions=1)
     for value in "abc":
         ottla_broker.produce("t", value)

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.client.worker.letters.letter_format import letter_headers
 from ottla.common.records.record import Record
-from ottla.console.dead_letters import failure_of
+from ottla.server.console.dead_letters import failure_of
 from tests.console.support import text_of, visiting
 
 OTTLA = {"ottla.dead.origin": b"a-1-2@7", "ottla.dead.error": b"why"}

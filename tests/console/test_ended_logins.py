@@ -7,7 +7,7 @@ import pytest
 
 from ottla.acls import Acl, Operation, Resource
 from ottla.client import Producer, TopicPartition
-from ottla.console import resending
+from ottla.server.console import resending
 from tests.console.support import form_of, submit, text_of
 from tests.security.support import asynchronous
 from tests.support.acls import replace_acls
@@ -105,7 +105,7 @@ async def test_a_resend_ends_with_its_login_and_reports_exactly_what_it_has_sent
         console = await services.console()
         ann, root = await services.visitor(console, "ann"), await services.visitor(console, "root")
         preview = await submit(ann, "/topics/t/resend", target="copy")
-        monkeypatch.setattr("ottla.console.pages.resend.PATIENCE_SECONDS", 0)
+        monkeypatch.setattr("ottla.server.console.pages.resend.PATIENCE_SECONDS", 0)
         await ann.post(preview.url, data=form_of(preview))
         await has_paused.wait()
         await services.admin.users.set_password("ann", "changed")
@@ -123,12 +123,12 @@ async def test_a_resend_ends_with_its_login_and_reports_exactly_what_it_has_sent
 
 @asynchronous
 async def test_a_successful_resend_is_logged(caplog):
-    caplog.set_level(logging.INFO, "ottla.console")
+    caplog.set_level(logging.INFO, "ottla.server.console")
     async with secured() as services:
         await fill(services, 2)
         ann = await services.visitor(await services.console(), "ann")
         await submit(ann, (await submit(ann, "/topics/t/resend", target="copy")).url)
-    assert [record.message.partition(";")[0] for record in caplog.records if record.name == "ottla.console"] == [
+    assert [record.message.partition(";")[0] for record in caplog.records if record.name == "ottla.server.console"] == [
         "the user 'ann' began to resend 2 records from t to copy",
         "the user 'ann' resent 2 of 2 records from t to copy",
     ]

@@ -13,11 +13,11 @@ import pytest
 from ottla.client import ProducerSettings, sync
 from ottla.client.registry import RegistryClient, Schema
 from ottla.common.schemas.wire import frame
-from ottla.console.app import Console
-from ottla.console.pages import export
-from ottla.console.pages.export import csv_line
-from ottla.console.settings import ConsoleSettings
 from ottla.search import fetching
+from ottla.server.console.app import Console
+from ottla.server.console.pages import export
+from ottla.server.console.pages.export import csv_line
+from ottla.server.console.settings import ConsoleSettings
 from tests.console.support import PATIENT, visiting, with_registry
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA
@@ -62,7 +62,7 @@ def test_no_cell_is_a_formula_with_any_separator(cell, separator):
 
 
 def test_an_export_has_only_committed_records_and_names_an_open_transaction(ottla_broker, monkeypatch):
-    monkeypatch.setattr("ottla.console.pages.export.TRANSACTION_WAIT_SECONDS", 0)
+    monkeypatch.setattr("ottla.server.console.pages.export.TRANSACTION_WAIT_SECONDS", 0)
 
     async def download():
         async with visiting(ottla_broker.address) as client:

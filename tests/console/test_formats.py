@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.console.formats import PREVIEW_BYTES, content, number, preview, size
+from ottla.server.console.formats import PREVIEW_BYTES, content, number, preview, size
 
 
 def test_json_view_changes_only_whitespace():

@@ -9,14 +9,14 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.acls import Resource
-from ottla.broker.runtime.share_state import StateRun
 from ottla.client import Admin
 from ottla.common.health.health import Problem, ProblemKind, problem_of_topic
-from ottla.console.formats import moment
-from ottla.console.queries.health import SILENCE_PAUSE_SECONDS, HealthWatch
-from ottla.console.remedies import ADVICE
-from ottla.dialects.kafka.health_report import MAX_ALIKE
 from ottla.model import TopicPartition
+from ottla.server.broker.runtime.share_state import StateRun
+from ottla.server.console.formats import moment
+from ottla.server.console.queries.health import SILENCE_PAUSE_SECONDS, HealthWatch
+from ottla.server.console.remedies import ADVICE
+from ottla.server.dialects.kafka.health_report import MAX_ALIKE
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from tests.console.support import PATIENT, text_of, visiting
@@ -210,7 +210,7 @@ async def test_a_visitor_who_may_not_see_a_problem_is_not_told_that_all_is_well(
 
 @asynchronous
 async def test_nothing_is_claimed_about_a_broker_without_reports(monkeypatch):
-    monkeypatch.setattr("ottla.dialects.kafka.handlers.describe_configs.REPORT_ENTRY", "another name")
+    monkeypatch.setattr("ottla.server.dialects.kafka.handlers.describe_configs.REPORT_ENTRY", "another name")
     async with troubled(FULL) as (_, client):
         page = (await client.get("/")).raise_for_status().text
     assert '<div id="health"></div>' in page
@@ -224,7 +224,7 @@ async def test_a_broker_that_does_not_answer_is_shown_and_is_not_awaited_by_ever
         assert (await watch.read(is_refresh=False)).reports
         with monkeypatch.context() as patch:
             patch.setattr("ottla.client.admin.health._ask", lambda *_: asyncio.Event().wait())
-            patch.setattr("ottla.console.queries.health.MAX_SECONDS", 0.01)
+            patch.setattr("ottla.server.console.queries.health.MAX_SECONDS", 0.01)
             assert (await watch.read(is_refresh=False)).unanswered == {1: "no response within 0.01 s"}
         assert (await watch.read(is_refresh=False)).unanswered
         clock.advance(SILENCE_PAUSE_SECONDS)

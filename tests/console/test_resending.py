@@ -6,7 +6,7 @@ import re
 import pytest
 
 from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSettings, TopicPartition
-from ottla.console import resending
+from ottla.server.console import resending
 from tests.console.support import field_errors, form_of, submit, text_of, visiting
 
 

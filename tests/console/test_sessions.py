@@ -3,8 +3,8 @@
 import asyncio
 
 from ottla.client import ClientProperties
-from ottla.console.sessions import IDLE_SECONDS, LIFETIME_SECONDS, Sessions
-from ottla.console.settings import ConsoleSettings
+from ottla.server.console.sessions import IDLE_SECONDS, LIFETIME_SECONDS, Sessions
+from ottla.server.console.settings import ConsoleSettings
 from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
 

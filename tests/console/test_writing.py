@@ -13,7 +13,7 @@ import pytest
 from ottla.client.registry import RegistryClient, Schema, SchemaType
 from ottla.common.records.hashing import partition_for_key
 from ottla.common.schemas.wire import frame, frame_in_header
-from ottla.console.editing import MAX_EDITED_BYTES
+from ottla.server.console.editing import MAX_EDITED_BYTES
 from tests.console.support import confirm, field_errors, form_of, submit, text_of, values, visiting, with_registry
 from tests.support.ports import find_free_port
 

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.common.clock import Timers
 from ottla.common.config.broker_config import BrokerConfig
-from ottla.dialects.connection_gate import ConnectionGate, canonical_address
+from ottla.server.dialects.connection_gate import ConnectionGate, canonical_address
 from ottla.testing.clock import START_WALL_MS, ManualClock
 
 INSIDE, OUTSIDE = "INSIDE", "OUTSIDE"

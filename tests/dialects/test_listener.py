@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 import uvloop
 
-from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.headers import RequestHeader, encode_request_header
+from ottla.server.broker.metadata.alter_configs import ConfigAlteration
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 

@@ -5,12 +5,12 @@ import struct
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.client.lite import LiteClient
-from ottla.dialects.jafka.codec import RequestType
-from ottla.dialects.lite import handlers as lite
-from ottla.dialects.lite.codec import Fetch
 from ottla.errors import TopicAuthorizationFailed
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.dialects.jafka.codec import RequestType
+from ottla.server.dialects.lite import handlers as lite
+from ottla.server.dialects.lite.codec import Fetch
 from tests.dialects.jafka import harness as jafka
 from tests.support.acls import AUTHORIZER, grant, revoke
 from tests.support.polling import until

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.common.clock import Timers
 from ottla.common.config.broker_config import BrokerConfig
-from ottla.dialects.request_memory import TICK_SECONDS, RequestMemory, expected_size
+from ottla.server.dialects.request_memory import TICK_SECONDS, RequestMemory, expected_size
 from ottla.testing.clock import ManualClock
 from tests.support.polling import until
 from tests.support.wire import Peer, WireBroker, on_broker

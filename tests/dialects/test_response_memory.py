@@ -6,11 +6,11 @@ import struct
 
 import pytest
 
-from ottla.broker.adapters.value_fetch import ValueFetch
-from ottla.broker.runtime.response_memory import ENTRY_BYTES, FETCH_PATIENCE_SECONDS
 from ottla.common.protocol.messages.fetch import FetchResponse
 from ottla.errors import FetchSessionIdNotFound
 from ottla.model import TopicPartition
+from ottla.server.broker.adapters.value_fetch import ValueFetch
+from ottla.server.broker.runtime.response_memory import ENTRY_BYTES, FETCH_PATIENCE_SECONDS
 from ottla.testing.clock import ManualClock
 from tests.support.batches import append_values, batch
 from tests.support.polling import until

@@ -7,8 +7,8 @@ from contextlib import suppress
 import pytest
 import uvloop
 
-from ottla.dialects.listener import ProtocolListener
-from ottla.server import StartError
+from ottla.server.dialects.listener import ProtocolListener
+from ottla.server.server import StartError
 from ottla.testing.cluster import running_broker
 
 pytestmark = pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from ottla.common.clock import SystemClock
-from ottla.dialects.stream import CHUNK_BYTES, SENDFILE_FROM_BYTES, Stream
-from ottla.engine import Sync
+from ottla.server.dialects.stream import CHUNK_BYTES, SENDFILE_FROM_BYTES, Stream
+from ottla.server.storage_interface import Sync
 
 LARGE = 1024 * 1024
 

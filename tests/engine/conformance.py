@@ -1,4 +1,4 @@
-"""The rules of `ottla.engine`, tested through `RecordLog` alone. Each engine subclasses `EngineConformance`."""
+"""The rules of the storage interface, tested through `RecordLog` alone. Each engine subclasses `EngineConformance`."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -6,9 +6,9 @@ from typing import NamedTuple
 import pytest
 
 from ottla.common.records.reading import decode
-from ottla.engine import Pending, ReadLimit, ReadResult, RecordLog, Ticket
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import TopicPartition
+from ottla.server.storage_interface import Pending, ReadLimit, ReadResult, RecordLog, Ticket
 from tests.support.batches import writable_batch
 
 TP, OTHER = TopicPartition("t", 0), TopicPartition("t", 1)

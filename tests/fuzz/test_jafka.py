@@ -12,8 +12,8 @@ from ottla.common.records.builder import BatchBuilder
 from ottla.common.records.jafka import SetWalk
 from ottla.common.records.jafka_reading import count_records, fill_batch
 from ottla.common.records.reading import decode
-from ottla.dialects.jafka.codec import Malformed, decode_request
 from ottla.errors import KafkaError
+from ottla.server.dialects.jafka.codec import Malformed, decode_request
 from tests.fuzz.mutation import fuzz, memory_within, mutated
 from tests.support.turns import finish
 

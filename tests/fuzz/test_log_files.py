@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.legacy import split_any
-from ottla.engine import ReadLimit
 from ottla.errors import CorruptMessage, KafkaError
 from ottla.model import MAX_TIMESTAMP
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.timestamp_search import offset_for_timestamp
+from ottla.server.storage.log.partition_log import PartitionLog
+from ottla.server.storage.log.timestamp_search import offset_for_timestamp
+from ottla.server.storage_interface import ReadLimit
 from tests.fuzz.corpus import logs
 from tests.fuzz.mutation import fuzz, mutated
 from tests.storage.harness import UNCLEAN, make_batch, make_host, open_log, take_bytes

@@ -3,7 +3,7 @@
 import subprocess
 
 from ottla.client import sync
-from ottla.storage.fs.file_names import INVENTORY
+from ottla.server.storage.fs.file_names import INVENTORY
 from tests.interop.brokers import KafkaBroker, OttlaBroker
 from tests.interop.clients import Row
 from tests.interop.clients.confluent import ConfluentClient

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.common.config.broker_config import BrokerConfig
-from ottla.server import Server
+from ottla.server.server import Server
 
 
 @asynccontextmanager

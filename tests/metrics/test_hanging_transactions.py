@@ -49,7 +49,7 @@ async def test_only_a_transaction_without_a_coordinator_hangs(tmp_path, monkeypa
 
 @asynchronous
 async def test_a_tracked_transaction_hangs_once_it_has_outlived_every_timeout(tmp_path, monkeypatch):
-    monkeypatch.setattr("ottla.metrics.transactions.LATE_SECONDS", -900)  # cancels transaction.max.timeout.ms
+    monkeypatch.setattr("ottla.server.metrics.transactions.LATE_SECONDS", -900)  # cancels transaction.max.timeout.ms
     async with (
         monitored(tmp_path) as server,
         Producer(server.address, settings=ProducerSettings(transactional_id="live")) as producer,

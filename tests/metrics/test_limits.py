@@ -3,9 +3,9 @@
 import asyncio
 import time
 
-from ottla.broker.runtime.stalls import STALL_SECONDS
 from ottla.common.protocol.messages.metadata import MetadataRequest
-from ottla.dialects.kafka.admission import Interceptor
+from ottla.server.broker.runtime.stalls import STALL_SECONDS
+from ottla.server.dialects.kafka.admission import Interceptor
 from tests.metrics.harness import monitored, scrape
 from tests.support.polling import until
 from tests.support.wire import broker_at

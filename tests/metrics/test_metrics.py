@@ -19,7 +19,7 @@ from ottla.client import (
 )
 from ottla.common.security.development import create_setup
 from ottla.errors import KafkaError, SaslAuthenticationFailed, TopicAlreadyExists
-from ottla.metrics.scrape import SAMPLES_PER_STEP
+from ottla.server.metrics.scrape import SAMPLES_PER_STEP
 from tests.metrics.harness import monitored, scrape
 from tests.security.support import asynchronous
 from tests.support.pages import ROOT
@@ -193,7 +193,7 @@ async def test_failed_logins_and_certificate_expiry(tmp_path):
 
 def test_every_metric_is_documented():
     page = (ROOT / "docs/reference/metrics.md").read_text()
-    source = "".join(path.read_text() for path in (ROOT / "src/ottla/metrics").glob("*.py"))
+    source = "".join(path.read_text() for path in (ROOT / "src/ottla/server/metrics").glob("*.py"))
     assert set(re.findall(r'Family\(\s*"(\w+)"', source)) == set(re.findall(r"^\| `(\w+_\w+)` \|", page, re.MULTILINE))
 
 

@@ -8,9 +8,6 @@ import pytest
 
 from ottla import errors
 from ottla.acls import ANONYMOUS, Acl, Operation, Resource
-from ottla.broker.metadata.change_mirrors import MirrorChange, decide_mirror_changes
-from ottla.broker.mirror import BATCHES_PER_STEP, append_copies
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.lite import LiteClient
@@ -33,6 +30,9 @@ from ottla.common.records.batch import stamp
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.mirror.side import Copy, Side
 from ottla.model import EARLIEST_TIMESTAMP, FIRST_RESERVED_PRODUCER_ID
+from ottla.server.broker.metadata.change_mirrors import MirrorChange, decide_mirror_changes
+from ottla.server.broker.mirror import BATCHES_PER_STEP, append_copies
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from ottla.testing.cluster import running_broker
 from ottla.testing.time_travel import OffsetClock
 from tests.dialects.jafka import harness as jafka

@@ -8,7 +8,7 @@ from ottla.client import ProducerSettings, sync
 from ottla.errors import PolicyViolation, RequestTimedOut
 from ottla.mirror import promotion
 from ottla.mirror.side import Side
-from ottla.registry.ids import MIN_GAP
+from ottla.server.registry.ids import MIN_GAP
 from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import Pair, append, commit, committed, settings, transact, values
 from tests.support.registry import Api, avro

@@ -18,8 +18,8 @@ from ottla.cli.registry import COMMANDS
 from ottla.client import sync
 from ottla.common.config.documentation import SECTIONS, has_effect
 from ottla.common.protocol.apis import API
-from ottla.dialects.kafka.router import Router
 from ottla.errors import ERRORS
+from ottla.server.dialects.kafka.router import Router
 from tests.support.acls import AS_SUPER_USER
 from tests.support.pages import ROOT, Block, Reader, blocks, check_is_taken, check_no_warning, is_like, steps
 from tools.reference.__main__ import PAGES as GENERATED

@@ -4,7 +4,7 @@ from tests.support.pages import ROOT
 from tools.reference.python import PUBLIC_MODULES
 
 SOURCE = ROOT / "src"
-LOOSE_AND_INTERNAL = {"ottla.common.clock", "ottla.engine", "ottla.launcher", "ottla.server"}
+LOOSE_AND_INTERNAL = {"ottla.common.clock", "ottla.server.storage_interface", "ottla.launcher", "ottla.server.server"}
 
 
 def name_of(path):

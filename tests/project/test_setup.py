@@ -151,7 +151,7 @@ def test_other_modules_import_lazily_instead_of_inside_functions(setup):
         "common/schemas/protobuf/protoc_child.py",
         "common/system/system.py",
         "testing/wrapped_command.py",
-        "web/worker.py",
+        "server/web/worker.py",
     }
 
 

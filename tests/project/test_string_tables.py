@@ -11,7 +11,7 @@ from ottla.cli.registry import COMMANDS
 from ottla.common.config.broker_settings import BROKER_SETTINGS
 from ottla.common.config.topic_settings import TOPIC_SETTINGS
 from ottla.common.protocol.apis import API
-from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 from tests.support.pages import ROOT
 
 PACKAGE = ROOT / "src/ottla"

@@ -11,11 +11,11 @@ from ottla.acls import Acl, AclFilter, Operation, Resource
 from ottla.client.admin.users import ScramMechanism
 from ottla.client.errors import ClientClosed
 from ottla.client.sync import Admin
-from ottla.registry.access import IDLE_SECONDS, VERIFY_SECONDS, Logins, topic_of
-from ottla.registry.errors import ApiError
+from ottla.server.registry.access import IDLE_SECONDS, VERIFY_SECONDS, Logins, topic_of
+from ottla.server.registry.errors import ApiError
+from ottla.server.web.logins import LoginListener
 from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
-from ottla.web.logins import LoginListener
 from tests.support.acls import AUTHORIZER
 from tests.support.registry import CITY, CITY_WITH_DEFAULT, WEIGHT, Api, avro, basic, serve_with_registry
 

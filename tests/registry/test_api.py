@@ -10,9 +10,9 @@ from uuid import UUID
 import pytest
 
 from ottla.common.schemas.limits import MAX_REFERENCE_DEPTH, MAX_SCHEMA_BYTES
-from ottla.registry import analysis
-from ottla.registry.api.call import MAX_BODY_BYTES
-from ottla.registry.app import ROUTES
+from ottla.server.registry import analysis
+from ottla.server.registry.api.call import MAX_BODY_BYTES
+from ottla.server.registry.app import ROUTES
 from ottla.testing.options import Options
 from ottla.testing.service import BrokerService
 from tests.support.registry import CITY, CITY_WITH_DEFAULT, WEIGHT, Api, avro, json_schema, protobuf

@@ -170,7 +170,7 @@ def test_a_shared_id_shows_only_the_subjects_that_the_caller_may_describe(run, m
         topic, schema, values = await scene.new_subject()
         for name in ("hidden1", "hidden2"):
             assert (await scene.as_root("POST", f"/subjects/{name}-value/versions", schema))["id"] == values["id"]
-        monkeypatch.setattr("ottla.registry.access.TOPICS_PER_REQUEST", 1)
+        monkeypatch.setattr("ottla.server.registry.access.TOPICS_PER_REQUEST", 1)
         replace_acls(scene.services.broker, *Needs(DESCRIBE, ANN, {Resource.TOPIC: topic}).sufficient())
         for path in (
             "/subjects",

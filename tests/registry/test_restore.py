@@ -4,10 +4,10 @@ import shutil
 
 import pytest
 
-from ottla.registry.ids import MIN_GAP
-from ottla.registry.model import MAX_NUMBER
-from ottla.storage.backup.files import LocalBackupFiles
-from ottla.storage.backup.restore import adopt_snapshot
+from ottla.server.registry.ids import MIN_GAP
+from ottla.server.registry.model import MAX_NUMBER
+from ottla.server.storage.backup.files import LocalBackupFiles
+from ottla.server.storage.backup.restore import adopt_snapshot
 from ottla.testing import EmbeddedBroker
 from tests.support.polling import wait_until
 from tests.support.registry import Api, avro, standalone_registry

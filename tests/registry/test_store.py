@@ -7,11 +7,11 @@ import pytest
 
 from ottla.client.admin.admin import Admin
 from ottla.errors import KafkaError
-from ottla.registry.errors import ApiError
-from ottla.registry.model import Content, Version
-from ottla.registry.storage import kafka_topic, records
-from ottla.registry.storage.kafka_topic import KafkaTopic
-from ottla.registry.storage.store import RegistryStore
+from ottla.server.registry.errors import ApiError
+from ottla.server.registry.model import Content, Version
+from ottla.server.registry.storage import kafka_topic, records
+from ottla.server.registry.storage.kafka_topic import KafkaTopic
+from ottla.server.registry.storage.store import RegistryStore
 from ottla.testing import EmbeddedBroker
 from tests.registry.topics import compact
 from tests.support.empty_fetches import withhold_records

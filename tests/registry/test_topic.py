@@ -14,8 +14,8 @@ import pytest
 from ottla.client.admin.admin import Admin as AsyncAdmin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.sync import Admin
-from ottla.registry.app import Registry
-from ottla.registry.storage.kafka_topic import KafkaTopic
+from ottla.server.registry.app import Registry
+from ottla.server.registry.storage.kafka_topic import KafkaTopic
 from tests.registry.topics import compact
 from tests.support.polling import until, wait_until
 from tests.support.registry import CITY, CITY_WITH_DEFAULT, WEIGHT, avro, json_schema, protobuf

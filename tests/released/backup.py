@@ -4,7 +4,7 @@ import json
 import tempfile
 from pathlib import Path
 
-from ottla.storage.backup.manifest import VERSION
+from ottla.server.storage.backup.manifest import VERSION
 from tests.released.snapshot import JSON_COMMANDS, SETTINGS, TOPICS, contents, fill, ottla, pack, registry_contents
 from tests.support.registry import FREE, WEIGHT, avro, wait_for_api
 from tests.support.web import serve_with_http

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from ottla.storage.backup.manifest import VERSION
+from ottla.server.storage.backup.manifest import VERSION
 from tests.released.backup import BACKUPS, serve, stored_contents
 from tests.released.snapshot import ottla, unpack, without_new_fields
 

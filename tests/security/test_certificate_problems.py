@@ -14,7 +14,7 @@ from ottla.client.errors import ConnectionLost
 from ottla.common.health.health import ProblemKind
 from ottla.common.security.tls.certificates import KeyPair, create_authority, issue_certificate
 from ottla.common.system.addresses import LOCAL_HOSTS
-from ottla.dialects.rejections import MEMORY_SECONDS, MIN_HANG_UPS, Rejections
+from ottla.server.dialects.rejections import MEMORY_SECONDS, MIN_HANG_UPS, Rejections
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import BROKER, CA, TLS_CLIENT, TLS_LISTENER, asynchronous, principal
@@ -88,7 +88,7 @@ async def test_a_restart_does_not_hide_a_certificate_for_another_name(store):
 
 @asynchronous
 async def test_a_name_that_is_derived_from_the_host_must_be_in_the_certificate_too(store, monkeypatch):
-    monkeypatch.setattr("ottla.server.local_host_name", lambda: "broker4")
+    monkeypatch.setattr("ottla.server.server.local_host_name", lambda: "broker4")
     async with running_broker(store(GOOD) | {"listeners": "SSL://:0"}) as running:
         await until(lambda: "would reject the certificate" in problems(running))
         assert "broker4" in problems(running)
@@ -99,7 +99,7 @@ async def test_a_name_that_is_derived_from_the_host_must_be_in_the_certificate_t
 @pytest.mark.parametrize("names", [LOCAL_HOSTS, [*LOCAL_HOSTS, "broker4"]])
 @asynchronous
 async def test_a_host_name_that_does_not_resolve_does_not_hide_its_absence(store, monkeypatch, caplog, names):
-    monkeypatch.setattr("ottla.server.local_host_name", lambda: "127.0.0.1")
+    monkeypatch.setattr("ottla.server.server.local_host_name", lambda: "127.0.0.1")
     monkeypatch.setattr(socket, "gethostname", lambda: "broker4")
     async with running_broker(store(issue_certificate(CA, "broker", names).pem) | {"listeners": "SSL://:0"}):
         assert ("would reject the certificate" in caplog.text) == ("broker4" not in names)

@@ -15,7 +15,7 @@ from ottla.common.config.properties import read_properties
 from ottla.common.security.development import create_setup
 from ottla.common.security.sasl.jaas import KERBEROS_MODULE, LOGIN_MODULES
 from ottla.errors import SaslAuthenticationFailed, UnsupportedSaslMechanism
-from ottla.server import StartError
+from ottla.server.server import StartError
 from ottla.testing.cluster import running_broker
 from tests.security.support import PASSWORD, PLAIN_JAAS, SASL, TLS, TLS_LISTENER, asynchronous, login, principal
 

@@ -16,7 +16,7 @@ from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ConnectionLost
 from ottla.client.security import SaslOAuthBearer
 from ottla.errors import SaslAuthenticationFailed
-from ottla.server import StartError
+from ottla.server.server import StartError
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import SASL, UNSIGNED_JAAS, asynchronous, connected, create_token, login, principal

@@ -6,8 +6,6 @@ from base64 import b64encode
 
 import pytest
 
-from ottla.broker.metadata.alter_scram_users import CredentialDeletion
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Admin, ClusterSettings, Producer
 from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ConnectionLost
@@ -23,6 +21,8 @@ from ottla.common.protocol.messages.sasl_authenticate import SaslAuthenticateReq
 from ottla.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.common.security.sasl import scram
 from ottla.errors import IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism
+from ottla.server.broker.metadata.alter_scram_users import CredentialDeletion
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import (

@@ -15,8 +15,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, pkcs12
 
-from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.errors import ConnectionLost
 from ottla.common.config.values import ConfigError
 from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
@@ -27,7 +25,9 @@ from ottla.common.security.tls.names import distinguished_name
 from ottla.common.security.tls.principals import PrincipalMapper
 from ottla.common.security.tls.server import ServerTls
 from ottla.common.system.addresses import LOCAL_HOSTS
-from ottla.engines.base import StartError
+from ottla.server.broker.metadata.alter_configs import ConfigAlteration
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.engines.base import StartError
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import (

@@ -17,8 +17,8 @@ from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId, TopicPartition
-from ottla.server import Server, StartError
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.server import Server, StartError
+from ottla.server.storage.fs.files import LocalFileSystem
 from ottla.testing.cluster import broker_in_thread
 from tests.storage.disks import FaultyDisk
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, start_manager

@@ -10,7 +10,7 @@ from ottla.client.sync import Admin
 from ottla.testing import broker_in_thread
 from tests.support.process import command, serving
 
-LOGGER = "ottla.broker.metadata.declared_topics"
+LOGGER = "ottla.server.broker.metadata.declared_topics"
 
 
 def partition_counts(address):

@@ -6,16 +6,16 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ottla.broker.runtime.loop import run_steps
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.system import pacer
-from ottla.dialects.kafka.handlers import add_partitions_to_txn, write_txn_markers
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.dialects.session import Peer
 from ottla.errors import CoordinatorLoadInProgress
 from ottla.model import TRANSACTION_TOPIC
-from ottla.server import Server
+from ottla.server.broker.runtime.loop import run_steps
+from ottla.server.dialects.kafka.handlers import add_partitions_to_txn, write_txn_markers
+from ottla.server.dialects.kafka.responses import RequestContext
+from ottla.server.dialects.session import Peer
+from ottla.server.server import Server
 from ottla.testing.settings import TEST_SETTINGS
 from tests.support.share import build
 from tests.support.turns import BusyClock

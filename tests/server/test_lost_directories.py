@@ -13,9 +13,9 @@ from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateT
 from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicPartition
-from ottla.server import Server, StartError
-from ottla.storage import directory_watch
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.server import Server, StartError
+from ottla.server.storage import directory_watch
+from ottla.server.storage.fs.files import LocalFileSystem
 from tests.support.batches import batch
 from tests.support.polling import until
 from tests.support.process import started

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from ottla.cli.registry import cli
 from ottla.client import TopicPartition, sync
 from ottla.errors import CorruptMessage
-from ottla.storage.fs.file_names import INVENTORY
+from ottla.server.storage.fs.file_names import INVENTORY
 from tests.released.history import MissingHistory, extract
 from tests.support.polling import wait_until
 from tests.support.process import command, serving, started

@@ -16,9 +16,9 @@ from ottla.cli.registry import cli
 from ottla.client import Admin, Producer
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.records.batch import split_batches
-from ottla.server import Server, StartError
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.tools.repair import repair_partition
+from ottla.server.server import Server, StartError
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.tools.repair import repair_partition
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut

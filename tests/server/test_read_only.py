@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.read_only import refuse_change
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.protocol.messages import (
     alter_client_quotas,
@@ -34,7 +33,8 @@ from ottla.common.protocol.schema import Message
 from ottla.common.records.crc32c import crc32c
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import OFFSETS_TOPIC, TopicPartition
-from ottla.server import Server, StartError
+from ottla.server.broker.read_only import refuse_change
+from ottla.server.server import Server, StartError
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from tests.storage.logdir.golden import ADOPTED, CASES, digest, expectation, partitions_of, unpack

@@ -99,7 +99,7 @@ def test_the_status_for_systemd_follows_an_outage_and_its_end(tmp_path):
     flag = tmp_path / "outage"
     code = f"""
 import os
-from ottla import server
+from ottla.server import server
 from ottla.cli import main
 from ottla.cli.serve import supervisor
 supervisor.STATUS_SECONDS = 0.01

@@ -8,7 +8,7 @@ import pytest
 from ottla.client import TopicPartition, sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.errors import PolicyViolation
-from ottla.storage.logdir.directory import DirectoryError
+from ottla.server.storage.logdir.directory import DirectoryError
 from tests.simulation.clients.producers import Producer
 from tests.simulation.scripted import simulated
 from tests.support.registry import serve_with_registry
@@ -33,7 +33,7 @@ async def test_a_producer_from_before_a_rollback_keeps_its_id_to_itself(world, c
     await machine.stop()
     machine.disk = copy
     if has_failed_start:  # it ends after it has begun a new epoch of the metadata log
-        with patch("ottla.engines.local.write_stamps", side_effect=DirectoryError("the disk fails")):
+        with patch("ottla.server.engines.local.write_stamps", side_effect=DirectoryError("the disk fails")):
             assert await machine.start() is not None
     assert await machine.start() is None
     assert await new_producer_id(world) > max(earlier_ids)

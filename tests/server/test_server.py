@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.quorum import QuorumListener
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.resource_type import ResourceType
-from ottla.dialects.listener import ProtocolListener
 from ottla.model import TopicPartition
-from ottla.server import Server, StartError
+from ottla.server.broker.metadata.alter_configs import ConfigAlteration
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.quorum import QuorumListener
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.dialects.listener import ProtocolListener
+from ottla.server.server import Server, StartError
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.storage.harness import make_batch

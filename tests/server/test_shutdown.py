@@ -2,8 +2,8 @@
 
 import asyncio
 
-from ottla.broker.metadata.image import NO_LEADER
 from ottla.model import TRANSACTION_TOPIC
+from ottla.server.broker.metadata.image import NO_LEADER
 from ottla.testing import running_broker
 from tests.support.transactions import KIP_98, WireProducer, committed, find_coordinators, retrying
 from tests.support.wire import broker_at

@@ -17,13 +17,13 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from ottla.broker.metadata.records import FeatureLevelRecord, encode_record
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.records.batch import split_batches
 from ottla.common.records.builder import BatchBuilder
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.server import METADATA_FORMAT_LEVEL, Server, StartError
+from ottla.server.broker.metadata.records import FeatureLevelRecord, encode_record
+from ottla.server.server import METADATA_FORMAT_LEVEL, Server, StartError
 
 pytestmark = pytest.mark.slow
 

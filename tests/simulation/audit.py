@@ -5,8 +5,8 @@ import re
 from collections import Counter
 from functools import partial
 
-from ottla.broker.metadata.lost_ids import PRODUCER_ID_MARGIN
 from ottla.errors import OffsetOutOfRange, ProducerFenced
+from ottla.server.broker.metadata.lost_ids import PRODUCER_ID_MARGIN
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import GROUP, TopicDeleted
 from tests.simulation.clients.producers import TransactionalProducer

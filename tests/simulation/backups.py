@@ -12,11 +12,11 @@ from functools import partial
 from random import Random
 from unittest.mock import patch
 
-from ottla.storage.backup.create import BackupWriter
-from ottla.storage.backup.cut import Survey
-from ottla.storage.backup.files import BackupError
-from ottla.storage.backup.manifest import read_manifest
-from ottla.storage.backup.restore import restore
+from ottla.server.storage.backup.create import BackupWriter
+from ottla.server.storage.backup.cut import Survey
+from ottla.server.storage.backup.files import BackupError
+from ottla.server.storage.backup.manifest import read_manifest
+from ottla.server.storage.backup.restore import restore
 from ottla.testing.memory import MemoryFileSystem, MemoryLock
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.producers import PlainProducer, Producer, TransactionalProducer

@@ -4,7 +4,7 @@ import asyncio
 
 from ottla.common.records.batch import CRC_AT, split_batches
 from ottla.errors import KafkaStorageError
-from ottla.storage.tools.repair import repair_partition
+from ottla.server.storage.tools.repair import repair_partition
 from tests.simulation.clients.producers import TransactionalProducer
 from tests.simulation.loop import MINUTE
 from tests.simulation.model import Transaction, require

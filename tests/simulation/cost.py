@@ -73,7 +73,9 @@ async def new_topic(world, auditor, partition):
 
 async def constant_cost(world, auditor):
     operations = (transaction, transaction, new_producer, new_group, share_delivery, new_topic)
-    with patch("ottla.storage.log.resume_points.INTERVAL_BYTES", 1 << 20):  # a lowered one makes flushes write more
+    with patch(
+        "ottla.server.storage.log.resume_points.INTERVAL_BYTES", 1 << 20
+    ):  # a lowered one makes flushes write more
         await check_cost(world, auditor, world.random.choice(operations))
 
 

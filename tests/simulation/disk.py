@@ -5,7 +5,7 @@ import os
 from functools import partial
 
 from ottla.common.system.system import SyncNotStarted
-from ottla.storage.journal.layout import FILE_NAME as JOURNAL
+from ottla.server.storage.journal.layout import FILE_NAME as JOURNAL
 from ottla.testing.faults.filesystem import PowerCut
 from ottla.testing.memory import MemoryFile, MemoryFileSystem
 

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 from ottla.common.records.crc32c import crc32c
 from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, format_uuid
-from ottla.storage.journal.layout import FILE_NAME as JOURNAL
-from ottla.storage.journal.layout import decode_entries, decode_key, read_frames, read_header
+from ottla.server.storage.journal.layout import FILE_NAME as JOURNAL
+from ottla.server.storage.journal.layout import decode_entries, decode_key, read_frames, read_header
 from tests.simulation.model import Violation
 
 SEGMENT = re.compile(r"(.*)/(\d{20})\.log(\.swap)?")

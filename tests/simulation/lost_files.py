@@ -3,11 +3,11 @@
 import asyncio
 from types import SimpleNamespace
 
-from ottla.engines.storage_tools import take_survey
 from ottla.errors import CorruptMessage, KafkaStorageError
-from ottla.storage.from_backup.repair import Backup, RepairFromBackup
-from ottla.storage.fs.file_names import INVENTORY
-from ottla.storage.log.inventory import read_inventory, segment_path
+from ottla.server.engines.storage_tools import take_survey
+from ottla.server.storage.from_backup.repair import Backup, RepairFromBackup
+from ottla.server.storage.fs.file_names import INVENTORY
+from ottla.server.storage.log.inventory import read_inventory, segment_path
 from tests.simulation.loop import MINUTE
 from tests.simulation.model import require
 from tests.simulation.verdicts import DiskCopy

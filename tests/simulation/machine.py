@@ -3,9 +3,9 @@
 import asyncio
 import contextvars
 
-from ottla.broker.runtime.stalls import Stalls
 from ottla.common.config.broker_config import BrokerConfig
-from ottla.server import Server, StartError
+from ottla.server.broker.runtime.stalls import Stalls
+from ottla.server.server import Server, StartError
 from ottla.testing.faults.filesystem import PowerCut
 from tests.simulation.disk import Disk
 from tests.simulation.loop import PROCESS

@@ -5,8 +5,8 @@ from collections import deque
 from types import SimpleNamespace
 
 from ottla.common.protocol.apis import API, ApiKey
-from ottla.dialects.listener import ProtocolListener
 from ottla.errors import NetworkException, error_for_code
+from ottla.server.dialects.listener import ProtocolListener
 from tests.support.share import build
 from tests.support.wire import frame, read_response
 

@@ -156,8 +156,8 @@ async def backlog_on_a_full_disk(drill):
     await drill.create_topics(retention_ms=1)
     reserve_bytes = 400_000 + 400 * device.block_bytes  # enough for restarts, and for the coordinators' first files
     with (
-        patch("ottla.storage.disk_reserve.RESERVE_BYTES", reserve_bytes),
-        patch("ottla.storage.logdir.reserve.RESERVE_BYTES", 4096),  # as in production, a small part of the other
+        patch("ottla.server.storage.disk_reserve.RESERVE_BYTES", reserve_bytes),
+        patch("ottla.server.storage.logdir.reserve.RESERVE_BYTES", 4096),  # as in production, a small part of the other
     ):
         device.size_bytes = world.machine.disk.used_bytes() + reserve_bytes + world.random.randint(0, 5_000)
         device.heal()

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from ottla.server import StartError
+from ottla.server.server import StartError
 from ottla.testing.faults.filesystem import PowerCut
 from tests.simulation.audit import Auditor
 from tests.simulation.model import Topic

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.common.health.health import ProblemKind
 from ottla.common.health.waits import BACKGROUND_SECONDS
-from ottla.storage.flush import flusher
+from ottla.server.storage.flush import flusher
 from tests.simulation.audit import Auditor
 from tests.simulation.hangs import NOTICED_SECONDS, hang_disk
 from tests.simulation.loop import MINUTE

@@ -5,8 +5,8 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.storage.journal.replay import _Replay
-from ottla.storage.log import resume_points
+from ottla.server.storage.journal.replay import _Replay
+from ottla.server.storage.log import resume_points
 from tests.simulation.audit import Auditor
 from tests.simulation.disk import DiskFile
 from tests.simulation.model import Violation

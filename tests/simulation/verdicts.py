@@ -2,11 +2,11 @@
 
 from posixpath import dirname
 
-from ottla.broker.metadata.lost_ids import EPOCH_MARGIN
 from ottla.common.health.health import ProblemKind
-from ottla.engines.storage_tools import take_survey
 from ottla.model import METADATA_PARTITION
-from ottla.storage.tools.verify import Verdict, Verifier
+from ottla.server.broker.metadata.lost_ids import EPOCH_MARGIN
+from ottla.server.engines.storage_tools import take_survey
+from ottla.server.storage.tools.verify import Verdict, Verifier
 from ottla.testing.memory import MemoryFileSystem
 from tests.simulation.model import require
 

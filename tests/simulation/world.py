@@ -77,20 +77,23 @@ class World:
         """Run `scenario(world)` with every source of nondeterminism replaced."""
         logger = logging.getLogger("ottla")
         replacements = {
-            "ottla.server.LoopOffload": lambda _: self.threads,
-            "ottla.server.ProtocolListener": SimulatedListener,
-            "ottla.metrics.broker.LOOP_PROBE_SECONDS": HOUR,
-            "ottla.metrics.lag.monotonic": lambda: 0.0,
-            "ottla.storage.backup.responder.POLL_SECONDS": HOUR,  # `backups.py` makes the broker look
-            "ottla.storage.backup.responder.MIN_FREE_BYTES": 1024,
-            "ottla.storage.disk_reserve.RESERVE_BYTES": 256,
+            "ottla.server.server.LoopOffload": lambda _: self.threads,
+            "ottla.server.server.ProtocolListener": SimulatedListener,
+            "ottla.server.metrics.broker.LOOP_PROBE_SECONDS": HOUR,
+            "ottla.server.metrics.lag.monotonic": lambda: 0.0,
+            "ottla.server.storage.backup.responder.POLL_SECONDS": HOUR,  # `backups.py` makes the broker look
+            "ottla.server.storage.backup.responder.MIN_FREE_BYTES": 1024,
+            "ottla.server.storage.disk_reserve.RESERVE_BYTES": 256,
             "ottla.common.config.validators.PLAUSIBLE_LIMIT_BYTES": 0,
             "os.urandom": Random(self.random.random()).randbytes,
             "time.sleep": self.threads.sleep,
             **self.thresholds,
         }
         if self.device.can_sync_volume:  # recover as with hundreds of logs
-            replacements |= {"ottla.storage.loader.MANY_LOGS": 1, "ottla.storage.journal.replay._MANY_SEGMENTS": 1}
+            replacements |= {
+                "ottla.server.storage.loader.MANY_LOGS": 1,
+                "ottla.server.storage.journal.replay._MANY_SEGMENTS": 1,
+            }
         with ExitStack() as stack:
             for target, replacement in replacements.items():
                 stack.enter_context(patch(target, replacement))

@@ -17,12 +17,12 @@ from random import Random
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import RecordBatch
 from ottla.common.records.builder import BatchBuilder
-from ottla.engine import Ticket
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
-from ottla.storage.fs.files import FileSystem
-from ottla.storage.logdir.directory import MetaProperties
-from ottla.storage.manager import LogManager
+from ottla.server.storage.fs.files import FileSystem
+from ottla.server.storage.logdir.directory import MetaProperties
+from ottla.server.storage.manager import LogManager
+from ottla.server.storage_interface import Ticket
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem

@@ -8,12 +8,12 @@ from random import Random
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import split_batches
 from ottla.common.records.control import ControlType, marker_of
-from ottla.engine import ReadLimit
 from ottla.model import ProducerIdentity, TxnMarker
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.inventory import remove_inventory
-from ottla.storage.tools.partition_files import read_partition
-from ottla.storage.tools.repair import repair_partition
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.inventory import remove_inventory
+from ottla.server.storage.tools.partition_files import read_partition
+from ottla.server.storage.tools.repair import repair_partition
+from ottla.server.storage_interface import ReadLimit
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem

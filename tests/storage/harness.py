@@ -12,17 +12,17 @@ from ottla.common.clock import Timers
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import RecordBatch, split_batches
-from ottla.engine import Pending, ReadLimit, ReadResult, Sync
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.flush.flusher import Flusher
-from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
-from ottla.storage.fs.files import FileSystem, LocalFileSystem
-from ottla.storage.log.context import LogContext
-from ottla.storage.log.crash import LastRun, Shutdown
-from ottla.storage.log.loading import LoadPoint
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.recovery import load_log
-from ottla.storage.manager import LogManager
+from ottla.server.storage.flush.flusher import Flusher
+from ottla.server.storage.fs.file_cache import OpenFiles, SegmentSpan
+from ottla.server.storage.fs.files import FileSystem, LocalFileSystem
+from ottla.server.storage.log.context import LogContext
+from ottla.server.storage.log.crash import LastRun, Shutdown
+from ottla.server.storage.log.loading import LoadPoint
+from ottla.server.storage.log.partition_log import PartitionLog
+from ottla.server.storage.log.recovery import load_log
+from ottla.server.storage.manager import LogManager
+from ottla.server.storage_interface import Pending, ReadLimit, ReadResult, Sync
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.batches import writable_batch
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
-from ottla.storage.log.producer_state import ProducedBatch, ProducerState
+from ottla.server.storage.log.producer_state import ProducedBatch, ProducerState
 
 
 def describe_producers(states: Iterable[ProducerState]) -> list[dict[str, Any]]:

@@ -14,8 +14,8 @@ from ottla.common.records.batch import HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT, 
 from ottla.common.records.jafka import GZIP, build_set
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId
-from ottla.storage.tools.gaps import MARKER_BYTES
-from ottla.storage.tools.repair import repair_partition
+from ottla.server.storage.tools.gaps import MARKER_BYTES
+from ottla.server.storage.tools.repair import repair_partition
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFile
 from tests.storage.disks import FaultyDisk, SimulatedPartition
@@ -485,7 +485,7 @@ def test_a_jafka_log_keeps_positions_and_offsets(is_indexed, byte):
 
 @pytest.mark.parametrize("offset", [1, 6], ids=["inactive segment", "active segment"])
 def test_corruption_that_startup_does_not_read_is_reported_until_it_expires(offset, monkeypatch, caplog):
-    monkeypatch.setattr("ottla.storage.scrubber.STEP_BYTES", 1)
+    monkeypatch.setattr("ottla.server.storage.scrubber.STEP_BYTES", 1)
     log = filled(internal_segment_bytes=320, retention_ms=3_600_000)
     log.stop()
     path, position, _ = log.locate(offset)
@@ -499,7 +499,7 @@ def test_corruption_that_startup_does_not_read_is_reported_until_it_expires(offs
 
 
 def test_compaction_during_a_scrub_is_not_reported_as_corruption(monkeypatch, caplog):
-    monkeypatch.setattr("ottla.storage.scrubber.STEP_BYTES", 1)
+    monkeypatch.setattr("ottla.server.storage.scrubber.STEP_BYTES", 1)
     log = SimulatedPartition(cleanup_policy=("compact",))
     for size in range(1, 9):
         log.append(bytes(size * 10), key=b"%d" % (size % 5))

@@ -9,7 +9,7 @@ from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.common.system import system
 from ottla.model import TopicPartition
-from ottla.storage.loader import DEFERRED_BYTES, MANY_LOGS
+from ottla.server.storage.loader import DEFERRED_BYTES, MANY_LOGS
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk
@@ -93,7 +93,7 @@ def test_without_a_volume_sync_every_log_is_recovered_and_synced_at_startup():
 
 
 def test_a_log_on_another_volume_is_synced_separately(monkeypatch):
-    monkeypatch.setattr("ottla.storage.loader.MANY_LOGS", 1)
+    monkeypatch.setattr("ottla.server.storage.loader.MANY_LOGS", 1)
     monkeypatch.setattr(Restarted, "volume_id", lambda _, path: int(path.endswith(f"/{INTACT}")))
 
     assert Restarted().synced == {str(INTACT)}

@@ -10,8 +10,8 @@ import pytest
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.system.system import preallocate
 from ottla.errors import KafkaStorageError
-from ottla.server import Server
-from ottla.storage.disk_reserve import RESERVE_BYTES, DiskReserve
+from ottla.server.server import Server
+from ottla.server.storage.disk_reserve import RESERVE_BYTES, DiskReserve
 from tests.support.batches import batch
 from tests.support.polling import until
 from tests.support.small_disk import BLOCK_BYTES, SmallDisk

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import LogOffsets, ReadLimit
 from ottla.model import TopicId, TopicPartition
-from ottla.storage import maintenance
+from ottla.server.storage import maintenance
+from ottla.server.storage_interface import LogOffsets, ReadLimit
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes, trim
 
@@ -59,9 +59,9 @@ def test_retention_that_cannot_start_is_reported_and_resumes(tmp_path: Path, mon
     kept = keep(tmp_path, small_segments())
     fill(kept, 4)
     with monkeypatch.context() as patch:
-        patch.setitem(sys.modules, "ottla.storage.cleanup.retention", None)
+        patch.setitem(sys.modules, "ottla.server.storage.cleanup.retention", None)
         patch.delitem(vars(maintenance), "RetentionManager")  # an earlier test may have completed the lazy import
-        exec("lazy from ottla.storage.cleanup.retention import RetentionManager", vars(maintenance))
+        exec("lazy from ottla.server.storage.cleanup.retention import RetentionManager", vars(maintenance))
         kept.advance(30)
         assert [problem.kind for problem in kept.manager.health.problems()] == ["retention"]
     kept.advance(HOUR_MS / 1000 + 2)

@@ -4,14 +4,14 @@ from random import Random
 
 import pytest
 
-from ottla.broker.groups.shard import NewestRecords
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.compression import Codec
-from ottla.engine import Shard, StateRecord
 from ottla.errors import KafkaStorageError
 from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
-from ottla.storage import state_store
-from ottla.storage.state_store import LocalStateStore
+from ottla.server.broker.groups.shard import NewestRecords
+from ottla.server.storage import state_store
+from ottla.server.storage.state_store import LocalStateStore
+from ottla.server.storage_interface import Shard, StateRecord
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.storage.harness import TOPIC_ID, start_manager
 

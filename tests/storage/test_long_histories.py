@@ -5,11 +5,11 @@ from pathlib import Path
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import Shard, StateRecord
 from ottla.model import SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, TopicId, TopicPartition
-from ottla.storage import state_store
-from ottla.storage.cleanup import retention
-from ottla.storage.log import partition_log
+from ottla.server.storage import state_store
+from ottla.server.storage.cleanup import retention
+from ottla.server.storage.log import partition_log
+from ottla.server.storage_interface import Shard, StateRecord
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk

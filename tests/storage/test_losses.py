@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from ottla.common.records.batch import BATCH_LENGTH_AT, split_batches
-from ottla.engine import ReadLimit
 from ottla.errors import CorruptMessage, KafkaStorageError
-from ottla.storage.fs.file_names import INVENTORY
-from ottla.storage.log.inventory import find_losses, measure_segments, read_inventory, segment_path
+from ottla.server.storage.fs.file_names import INVENTORY
+from ottla.server.storage.log.inventory import find_losses, measure_segments, read_inventory, segment_path
+from ottla.server.storage_interface import ReadLimit
 from ottla.testing.clock import START_WALL_MS
 from ottla.testing.faults import PowerCut
 from tests.storage.disks import SimulatedPartition

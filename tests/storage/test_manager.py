@@ -9,12 +9,12 @@ import pytest
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import split_batches
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.engine import LogOffsets, ReadLimit, RecordLog
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, AppendOrigin, TopicId, TopicPartition
-from ottla.storage.fs.file_names import MOVED_MARKER
-from ottla.storage.logdir.directory import DirectoryError
-from ottla.storage.manager import LogManager
+from ottla.server.storage.fs.file_names import MOVED_MARKER
+from ottla.server.storage.logdir.directory import DirectoryError
+from ottla.server.storage.manager import LogManager
+from ottla.server.storage_interface import LogOffsets, ReadLimit, RecordLog
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk

@@ -9,10 +9,10 @@ from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import RecordBatch, split_batches
 from ottla.common.records.compression import Codec
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.engine import Shard, StateRecord, StateStore
 from ottla.errors import CorruptMessage, KafkaStorageError
 from ottla.model import TopicPartition
-from ottla.storage.state_store import LOAD_BYTES, LocalStateStore
+from ottla.server.storage.state_store import LOAD_BYTES, LocalStateStore
+from ottla.server.storage_interface import Shard, StateRecord, StateStore
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TOPIC_ID, TP, start_manager

@@ -12,9 +12,9 @@ import pytest
 
 from ottla import launcher
 from ottla.common.system import child_watchdog
-from ottla.storage import worker as module
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.worker import MIN_CHILD_BYTES, Worker
+from ottla.server.storage import worker as module
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.worker import MIN_CHILD_BYTES, Worker
 from ottla.testing.faults.disk import ScratchDisk
 from tests.support.polling import wait_until
 

@@ -3,9 +3,9 @@
 from itertools import product
 
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, OPERATIONS, Acl, AclFilter, Operation, Permission, Resource
-from ottla.broker.metadata.alter_scram_users import CredentialDeletion
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.config.broker_config import STANDARD_AUTHORIZER
+from ottla.server.broker.metadata.alter_scram_users import CredentialDeletion
+from ottla.server.broker.runtime.time_slices import run_to_completion
 
 AUTHORIZER = {"authorizer.class.name": STANDARD_AUTHORIZER}
 AS_SUPER_USER = AUTHORIZER | {"super.users": ANONYMOUS}

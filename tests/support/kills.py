@@ -21,7 +21,7 @@ PRELOADED = [
     "ottla.cli.main",
     "ottla.cli.registry",
     "ottla.cli.commands.backup",
-    "ottla.engines.expected_logs",
+    "ottla.server.engines.expected_logs",
 ]
 """What each process would otherwise spend most of its time importing."""
 SECONDS = 120

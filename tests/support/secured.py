@@ -10,14 +10,14 @@ import httpx
 import jwt
 
 from ottla.client.admin.admin import Admin
-from ottla.console.app import Console
-from ottla.console.settings import ConsoleSettings
-from ottla.registry.app import Registry
-from ottla.registry.storage.kafka_topic import KafkaTopic
+from ottla.server.console.app import Console
+from ottla.server.console.settings import ConsoleSettings
+from ottla.server.registry.app import Registry
+from ottla.server.registry.storage.kafka_topic import KafkaTopic
+from ottla.server.web.listening import listen, url_of
+from ottla.server.web.logins import LoginListener, log_in
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
-from ottla.web.listening import listen, url_of
-from ottla.web.logins import LoginListener, log_in
 from tests.console.support import PATIENT, with_registry
 from tests.security.support import UNSIGNED_JAAS
 from tests.support.acls import AUTHORIZER

@@ -1,10 +1,10 @@
 """A share group on the wire, for any broker that a `WireBroker` is connected to."""
 
-from ottla.broker.runtime.share_state import StateOperation
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.errors import error_for_code
 from ottla.model import AcknowledgeType
+from ottla.server.broker.runtime.share_state import StateOperation
 from ottla.testing.clock import ManualClock
 from tests.support.polling import until
 from tests.support.wire import on_broker

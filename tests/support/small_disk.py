@@ -8,7 +8,7 @@ as well, so what is gone through is a copy.
 import errno
 import os
 
-from ottla.storage.fs.files import LocalFile, LocalFileSystem
+from ottla.server.storage.fs.files import LocalFile, LocalFileSystem
 
 BLOCK_BYTES = 4096
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Generator
 
-from ottla.broker.runtime.time_slices import SLICE_SECONDS
 from ottla.errors import KafkaError
+from ottla.server.broker.runtime.time_slices import SLICE_SECONDS
 from ottla.testing.clock import START_WALL_MS, ManualClock
 
 

@@ -17,8 +17,8 @@ from ottla.common.protocol.messages.offset_fetch import (
     OffsetFetchRequestTopics,
 )
 from ottla.common.protocol.schema import StructType
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 from tests.support.batches import batch
 from tests.support.wire import batches_of, fetch_request, produce_request
 

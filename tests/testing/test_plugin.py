@@ -16,7 +16,7 @@ def partitions(broker):
     return broker.report().count("0..0")
 
 def test_unused():
-    assert not {"ottla.server", "ottla.common.config", "ottla.errors"} & set(sys.modules)
+    assert not {"ottla.server.server", "ottla.common.config", "ottla.errors"} & set(sys.modules)
 
 def test_ini(ottla_broker):
     assert partitions(ottla_broker) == 2

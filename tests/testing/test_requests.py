@@ -8,7 +8,7 @@ from ottla.client import ProducerSettings, sync
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.common.protocol.messages.metadata import MetadataRequest
-from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 from ottla.testing.versions.releases import CHANGES, release_versions
 
 

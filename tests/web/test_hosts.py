@@ -3,7 +3,7 @@
 import pytest
 from starlette.datastructures import Headers
 
-from ottla.web.hosts import HostRules
+from ottla.server.web.hosts import HostRules
 
 RULES = HostRules("console", ["Proxy.example:8443", ""], is_local_only=True)
 

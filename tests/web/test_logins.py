@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.errors import ClusterAuthorizationFailed, SaslAuthenticationFailed
-from ottla.web.logins import log_in, log_in_again
+from ottla.server.web.logins import log_in, log_in_again
 from tests.security.support import asynchronous
 from tests.support.secured import OAUTH, PASSWORD, SCRAM, secured
 

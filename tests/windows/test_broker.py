@@ -9,7 +9,6 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from ottla import client
-from ottla.broker.metadata.controller import MANY_PARTITIONS
 from ottla.client.admin import NewTopic
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.network.dialer import open_connection
@@ -17,6 +16,7 @@ from ottla.client.sync import Admin, Producer
 from ottla.common.schemas.model import InvalidSchema
 from ottla.common.schemas.protobuf.protoc import Protoc
 from ottla.errors import InvalidTopicException
+from ottla.server.broker.metadata.controller import MANY_PARTITIONS
 from ottla.testing import EmbeddedBroker
 from ottla.testing.cluster import broker_in_thread, running_broker
 from tests.support.polling import wait_until

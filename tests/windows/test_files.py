@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from ottla.storage.fs import windows
-from ottla.storage.fs.files import File, FileSystem, LocalFileSystem
+from ottla.server.storage.fs import windows
+from ottla.server.storage.fs.files import File, FileSystem, LocalFileSystem
 
 FILES = LocalFileSystem()
 

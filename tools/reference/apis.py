@@ -4,13 +4,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from ottla.common.protocol.apis import ALWAYS, API, NEVER, Api
-from ottla.dialects.kafka.router import Route, Router
-from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.server.dialects.kafka.router import Route, Router
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 
 HEAD: Final = """\
 # APIs and versions
 
-This page is generated from `src/ottla/common/protocol/apis.py` and `src/ottla/dialects/kafka/served_apis.py` by
+This page is generated from `src/ottla/common/protocol/apis.py` and `src/ottla/server/dialects/kafka/served_apis.py` by
 `make docs`.
 
 *Advertised* versions appear in the ApiVersions response; *supported* versions are handled. They differ where clients

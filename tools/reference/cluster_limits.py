@@ -5,13 +5,13 @@ import inspect
 from collections.abc import Iterator
 from itertools import pairwise
 
-from ottla.cluster.limits import Limits
+from ottla.server.cluster.limits import Limits
 
 LEASES_MS = (3000, 10_000, 30_000)
 HEAD = """\
 # A cluster's time limits
 
-This page is generated from `src/ottla/cluster/limits.py` by `make docs`.
+This page is generated from `src/ottla/server/cluster/limits.py` by `make docs`.
 
 These limits are given in seconds, for three values of `ottla.cluster.lease.ms`. [Operating a
 cluster](../cluster/operations.md#failures) describes the failures in which they apply.

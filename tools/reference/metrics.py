@@ -1,17 +1,17 @@
-"""Generate `docs/reference/metrics.md` from the declarations in `ottla.metrics`: `make docs`."""
+"""Generate `docs/reference/metrics.md` from the declarations in `ottla.server.metrics`: `make docs`."""
 
 import pkgutil
 from collections.abc import Iterator
 from importlib import import_module
 
-import ottla.metrics
-from ottla.metrics.scrape import Family
+import ottla.server.metrics
+from ottla.server.metrics.scrape import Family
 
 HEAD = """\
 # Metrics
 
-This page is generated from `src/ottla/metrics/` by `make docs`. [Monitoring](../operations/monitoring.md) shows how to
-scrape them.
+This page is generated from `src/ottla/server/metrics/` by `make docs`. [Monitoring](../operations/monitoring.md) shows
+how to scrape them.
 
 * A name that ends in `_total` is a counter. Those that end in `_duration_seconds`, and `ottla_event_loop_lag_seconds`,
   are histograms.
@@ -39,7 +39,7 @@ def metrics_page() -> str:
 
 
 def _families() -> Iterator[Family]:
-    for module in pkgutil.iter_modules(ottla.metrics.__path__, "ottla.metrics."):
+    for module in pkgutil.iter_modules(ottla.server.metrics.__path__, "ottla.server.metrics."):
         for value in vars(import_module(module.name)).values():
             candidates = value.values() if isinstance(value, dict) else [value]
             yield from (candidate for candidate in candidates if isinstance(candidate, Family))

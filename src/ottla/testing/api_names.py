@@ -4,8 +4,8 @@ from typing import Final
 
 from ottla.client.arguments.validation import unknown
 from ottla.common.protocol.apis import API, ApiKey
-from ottla.dialects.kafka.entries import PARTITION_ARRAYS, TOPIC_ARRAYS
-from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.server.dialects.kafka.entries import PARTITION_ARRAYS, TOPIC_ARRAYS
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 from ottla.testing.faults.groups import can_name_group
 from ottla.testing.faults.targets import Selector, has_array
 

@@ -11,16 +11,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from ottla.broker.broker import Broker
 from ottla.common.clock import SystemClock
 from ottla.common.config.values import INT64_MAX
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.messages.produce import ProduceRequest
 from ottla.common.protocol.schema import Message
 from ottla.common.records.batch import BASE_TIMESTAMP_AT, HEADER_BYTES
-from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.dialects.kafka.admission import Exchange, Interceptor
 from ottla.testing.time_travel import RECENT_MS, TIMESTAMPS
 
 type ReadTime = Callable[[], int | None]

@@ -4,11 +4,11 @@ import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 
-from ottla.broker.broker import Broker
 from ottla.client.arguments.validation import conform
 from ottla.common.clock import Clock
-from ottla.server import Server
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.broker.broker import Broker
+from ottla.server.server import Server
+from ottla.server.storage.fs.files import LocalFileSystem
 from ottla.testing.addresses import client_address, client_listener
 from ottla.testing.arguments import to_properties, to_settings
 from ottla.testing.clock import ManualClock

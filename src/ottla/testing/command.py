@@ -23,7 +23,7 @@ from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.sweeper import swept_directory
 from ottla.testing.wrapped_command import WrappedCommand
 lazy from ottla.common.config.broker_config import parse_overrides
-lazy from ottla.server import StartError
+lazy from ottla.server.server import StartError
 lazy from ottla.testing.service import BrokerService
 
 ADDRESS_VARIABLES: Final = ("OTTLA_BOOTSTRAP", "KAFKA_BOOTSTRAP_SERVERS")

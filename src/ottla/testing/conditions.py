@@ -3,9 +3,9 @@
 import reprlib
 from collections.abc import Callable
 
-from ottla.broker.broker import Broker
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.errors import GroupIdNotFound, UnknownTopicOrPartition
+from ottla.server.broker.broker import Broker
 from ottla.testing.coordinators import get_group, members_of, unmatched_topics
 from ottla.testing.host import BrokerHost
 from ottla.testing.lag import describe_lag, lag
@@ -13,7 +13,7 @@ from ottla.testing.last_subscriptions import LastSubscriptions
 from ottla.testing.positions import Positions
 from ottla.testing.topics import describe_topic, read_topic
 from ottla.testing.waiting import NoPositions, NotYet
-lazy from ottla.broker.groups.consumer.group import ConsumerGroup
+lazy from ottla.server.broker.groups.consumer.group import ConsumerGroup
 
 
 def check[T](host: BrokerHost, condition: Callable[[Broker], T]) -> T:

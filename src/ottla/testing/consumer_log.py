@@ -14,20 +14,20 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ottla.broker.broker import Broker
 from ottla.common.clock import real_monotonic
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.common.protocol.primitives import DecodeError
-from ottla.dialects.kafka.admission import Exchange, Interceptor
-from ottla.dialects.kafka.entries import topic_of
-from ottla.dialects.kafka.handlers.fetch_encoding import fetched_partitions
-from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import FencedLeaderEpoch, NotLeaderOrFollower
 from ottla.model import TopicPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.dialects.kafka.admission import Exchange, Interceptor
+from ottla.server.dialects.kafka.entries import topic_of
+from ottla.server.dialects.kafka.handlers.fetch_encoding import fetched_partitions
+from ottla.server.dialects.kafka.responses import RequestContext
 from ottla.testing.coordinators import is_member
-lazy from ottla.broker.groups.consumer.classic_codec import decode_assignment
-lazy from ottla.broker.groups.group_topics import GroupTopics
+lazy from ottla.server.broker.groups.consumer.classic_codec import decode_assignment
+lazy from ottla.server.broker.groups.group_topics import GroupTopics
 
 MAX_CONSUMERS: Final = 100
 

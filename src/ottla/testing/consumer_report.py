@@ -3,11 +3,11 @@
 from contextlib import suppress
 from typing import Final
 
-from ottla.broker.broker import Broker
 from ottla.common.clock import real_monotonic
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
+from ottla.server.broker.broker import Broker
 from ottla.testing.consumer_log import Consumer, ConsumerLog, Progress
 from ottla.testing.error_log import quoted
 from ottla.testing.topics import describe_offsets, read_batches

@@ -3,19 +3,19 @@
 from contextlib import suppress
 from typing import Final
 
-from ottla.broker.broker import Broker
-from ottla.broker.partition import Partition
-from ottla.broker.runtime.share_state import ShareKey, ShareState
-from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.runtime.waiting import Promise
 from ottla.client.arguments.validation import unknown
 from ottla.errors import ConcurrentTransactions, GroupIdNotFound, KafkaError, TransactionalIdNotFound, UnknownMemberId
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.partition import Partition
+from ottla.server.broker.runtime.share_state import ShareKey, ShareState
+from ottla.server.broker.runtime.time_slices import Steps
+from ottla.server.broker.runtime.waiting import Promise
 from ottla.testing.topics import user_topics
-lazy from ottla.broker.groups.classic.requests import LeavingMember
-lazy from ottla.broker.groups.consumer.group import ConsumerGroup
-lazy from ottla.broker.groups.consumer.topic_patterns import match_topics
-lazy from ottla.broker.groups.group import Group, GroupType
-lazy from ottla.broker.groups.share.group import ShareGroup
+lazy from ottla.server.broker.groups.classic.requests import LeavingMember
+lazy from ottla.server.broker.groups.consumer.group import ConsumerGroup
+lazy from ottla.server.broker.groups.consumer.topic_patterns import match_topics
+lazy from ottla.server.broker.groups.group import Group, GroupType
+lazy from ottla.server.broker.groups.share.group import ShareGroup
 
 FENCE_ATTEMPTS: Final = 500
 FENCE_BACKOFF_SECONDS: Final = 0.002

@@ -2,14 +2,14 @@
 
 from typing import Final
 
-from ottla.broker.broker import Broker
 from ottla.common.protocol.apis import API
 from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.common.protocol.schema import Message
-from ottla.dialects.kafka.admission import Exchange, Interceptor
-from ottla.dialects.kafka.response_errors import response_errors
-from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import UnknownTopicOrPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.dialects.kafka.admission import Exchange, Interceptor
+from ottla.server.dialects.kafka.response_errors import response_errors
+from ottla.server.dialects.kafka.responses import RequestContext
 from ottla.testing.options import REGISTRY_CLIENT_ID
 
 MAX_ENTRIES: Final = 20

@@ -6,14 +6,14 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from typing import Any, NamedTuple
 
-from ottla.broker.broker import Broker
-from ottla.broker.runtime.loop import run_steps
-from ottla.broker.runtime.time_slices import Steps
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.listeners import Listener
 from ottla.common.system.addresses import IPV4_LOOPBACK
-from ottla.dialects.kafka.admission import Interceptor
 from ottla.model import TopicPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.runtime.loop import run_steps
+from ottla.server.broker.runtime.time_slices import Steps
+from ottla.server.dialects.kafka.admission import Interceptor
 from ottla.testing.addresses import client_address, client_listener
 from ottla.testing.clock_skew import ClockSkew, ReadTime
 from ottla.testing.config import check_secure, parse_config, with_fixed_ports

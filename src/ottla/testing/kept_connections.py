@@ -10,8 +10,8 @@ requests is under way.
 import socket
 from collections.abc import Iterable
 
-from ottla.dialects.kafka.session import KafkaSession
-from ottla.dialects.listener import ProtocolListener
+from ottla.server.dialects.kafka.session import KafkaSession
+from ottla.server.dialects.listener import ProtocolListener
 
 
 class KeptConnections:

@@ -3,16 +3,16 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 
-from ottla.broker.broker import Broker
-from ottla.broker.partition import Partition
 from ottla.common.records.control import ControlType, marker_of
 from ottla.model import IsolationLevel, TopicPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.partition import Partition
 from ottla.testing.coordinators import get_group, members_of, share_state
 from ottla.testing.last_subscriptions import LastSubscriptions
 from ottla.testing.topics import get_partitions, read_batches, read_partition, user_topics
-lazy from ottla.broker.groups.group import Group
-lazy from ottla.broker.groups.share.group import ShareGroup
-lazy from ottla.broker.share.window import FINISHED
+lazy from ottla.server.broker.groups.group import Group
+lazy from ottla.server.broker.groups.share.group import ShareGroup
+lazy from ottla.server.broker.share.window import FINISHED
 
 
 def lag(last: LastSubscriptions, group_id: str, topic: str | None, broker: Broker) -> dict[TopicPartition, int]:

@@ -8,13 +8,13 @@ from collections.abc import Collection
 from typing import Any, Final, NamedTuple
 
 from ottla.common.protocol.apis import ApiKey
-from ottla.dialects.kafka.admission import Exchange, Interceptor
+from ottla.server.dialects.kafka.admission import Exchange, Interceptor
 from ottla.testing.coordinators import find_group
-lazy from ottla.broker.groups.classic.group import ClassicGroup
-lazy from ottla.broker.groups.consumer.group import ConsumerGroup
-lazy from ottla.broker.groups.consumer.topic_patterns import match_topics
-lazy from ottla.broker.groups.group import Group
-lazy from ottla.broker.groups.streams.group import StreamsGroup
+lazy from ottla.server.broker.groups.classic.group import ClassicGroup
+lazy from ottla.server.broker.groups.consumer.group import ConsumerGroup
+lazy from ottla.server.broker.groups.consumer.topic_patterns import match_topics
+lazy from ottla.server.broker.groups.group import Group
+lazy from ottla.server.broker.groups.streams.group import StreamsGroup
 
 _SUBSCRIBING: Final = (ApiKey.JOIN_GROUP, ApiKey.CONSUMER_GROUP_HEARTBEAT, ApiKey.STREAMS_GROUP_HEARTBEAT)
 """A share group needs no help, because it keeps the state of every topic that it has subscribed to."""

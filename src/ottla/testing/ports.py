@@ -8,8 +8,8 @@ from contextlib import suppress
 
 from ottla.common.system.addresses import IPV4_LOOPBACK, IPV6_LOOPBACK
 from ottla.common.system.system import CAN_SHARE_BOUND_PORTS, allow_rebinding
-from ottla.dialects.listener import ProtocolListener
-from ottla.engines.base import StartError
+from ottla.server.dialects.listener import ProtocolListener
+from ottla.server.engines.base import StartError
 
 
 def check_free(ports: Iterable[int], usual_owner: str = "a Kafka container") -> None:

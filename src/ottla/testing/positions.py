@@ -13,28 +13,32 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from ottla.broker.broker import Broker
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.messages.fetch import FetchRequest
 from ottla.common.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsResponse
 from ottla.common.protocol.messages.offset_fetch import OffsetFetchRequest
 from ottla.common.protocol.primitives import DecodeError
 from ottla.common.protocol.schema import Message
-from ottla.dialects.kafka.admission import Exchange, Interceptor
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.engine import LogOffsets
 from ottla.model import LATEST_TIMESTAMP, TopicPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.dialects.kafka.admission import Exchange, Interceptor
+from ottla.server.dialects.kafka.responses import RequestContext
+from ottla.server.storage_interface import LogOffsets
 from ottla.testing.coordinators import share_state, unmatched_topics
 from ottla.testing.faults.groups import part_for_group, request_groups
 from ottla.testing.faults.targets import request_targets
 from ottla.testing.topics import get_partitions, user_topics
-lazy from ottla.broker.groups.assignors import Assignment, TopicIdPartition
-lazy from ottla.broker.groups.classic.group import ClassicGroup
-lazy from ottla.broker.groups.consumer.classic_codec import decode_assignment, decode_subscription, owned_partitions
-lazy from ottla.broker.groups.consumer.group import ConsumerGroup
-lazy from ottla.broker.groups.group import Group
-lazy from ottla.broker.groups.group_topics import GroupTopics
-lazy from ottla.broker.groups.share.group import ShareGroup
+lazy from ottla.server.broker.groups.assignors import Assignment, TopicIdPartition
+lazy from ottla.server.broker.groups.classic.group import ClassicGroup
+lazy from ottla.server.broker.groups.consumer.classic_codec import (
+    decode_assignment,
+    decode_subscription,
+    owned_partitions,
+)
+lazy from ottla.server.broker.groups.consumer.group import ConsumerGroup
+lazy from ottla.server.broker.groups.group import Group
+lazy from ottla.server.broker.groups.group_topics import GroupTopics
+lazy from ottla.server.broker.groups.share.group import ShareGroup
 
 _MEMBER_APIS: Final = (ApiKey.SYNC_GROUP, ApiKey.HEARTBEAT, ApiKey.CONSUMER_GROUP_HEARTBEAT)
 _DEFAULT_CLIENT_IDS: Final = ("rdkafka", "aiokafka-", "kafka-python-")

@@ -12,21 +12,21 @@ from typing import Final
 from starlette.responses import JSONResponse
 from starlette.types import Receive, Scope, Send
 
-from ottla.broker.broker import Broker
-from ottla.broker.runtime.time_slices import Steps
-from ottla.engines.base import StartError
 from ottla.errors import BrokerNotAvailable
-from ottla.registry.app import CLIENT_DEFAULTS, Registry
-from ottla.registry.storage.broker_topic import BrokerTopic
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.runtime.time_slices import Steps
+from ottla.server.engines.base import StartError
+from ottla.server.registry.app import CLIENT_DEFAULTS, Registry
+from ottla.server.registry.storage.broker_topic import BrokerTopic
+from ottla.server.web.http_server import serve_http
+from ottla.server.web.listening import CannotListen, listen, url_of
+from ottla.server.web.logins import LoginListener
+from ottla.server.web.own_broker import login_listener
 from ottla.testing.config import REGISTRY_HOSTS
 from ottla.testing.host import BrokerHost
 from ottla.testing.loop_thread import BrokerThread
 from ottla.testing.options import REGISTRY_CLIENT_ID
 from ottla.testing.ports import check_free
-from ottla.web.http_server import serve_http
-from ottla.web.listening import CannotListen, listen, url_of
-from ottla.web.logins import LoginListener
-from ottla.web.own_broker import login_listener
 
 ALLOWED_HOSTS: Final = ("host.docker.internal", "host.containers.internal")
 

@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from ottla.broker.broker import Broker
 from ottla.errors import KafkaError
+from ottla.server.broker.broker import Broker
 from ottla.testing.consumer_report import describe_consumers
 from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.fault import Fault

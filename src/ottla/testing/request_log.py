@@ -9,10 +9,10 @@ from ottla.common.protocol.apis import API
 from ottla.common.protocol.schema import Message, Struct
 from ottla.common.records.batch import ATTRIBUTES_AT, CURRENT_MAGIC, HEADER_BYTES, MAGIC_AT, RECORD_COUNT_AT
 from ottla.common.records.compression import Codec
-from ottla.dialects.kafka.admission import Exchange, Interceptor
-from ottla.dialects.kafka.response_errors import response_errors
-from ottla.dialects.kafka.responses import RequestContext
 from ottla.model import TopicPartition
+from ottla.server.dialects.kafka.admission import Exchange, Interceptor
+from ottla.server.dialects.kafka.response_errors import response_errors
+from ottla.server.dialects.kafka.responses import RequestContext
 from ottla.testing.faults.targets import Selector, request_targets
 from ottla.testing.options import REGISTRY_CLIENT_ID
 from ottla.testing.received import ReceivedRequest

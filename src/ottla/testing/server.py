@@ -3,15 +3,15 @@
 import asyncio
 from typing import Final
 
-from ottla.broker.runtime.loop import run_steps
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.values import ConfigError
 from ottla.common.system.addresses import IPV6_LOOPBACK
 from ottla.common.system.system import CAN_SHARE_BOUND_PORTS
-from ottla.dialects.kafka.dialect import KafkaDialect
-from ottla.dialects.kafka.router import Router
-from ottla.engines.local import LocalEngine
-from ottla.server import Server, StartError
+from ottla.server.broker.runtime.loop import run_steps
+from ottla.server.dialects.kafka.dialect import KafkaDialect
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.engines.local import LocalEngine
+from ottla.server.server import Server, StartError
 from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.nodes.topology import NodeTopology

@@ -13,7 +13,7 @@ from ottla.common.records.record import Record
 from ottla.common.schemas.extra import require_extra
 from ottla.common.system.system import IS_WINDOWS
 from ottla.model import TopicPartition
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.storage.fs.files import LocalFileSystem
 from ottla.testing import conditions, coordinators, topics
 from ottla.testing.addresses import certificate_aliases
 from ottla.testing.api_names import find_selectable_api

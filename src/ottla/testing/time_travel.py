@@ -7,8 +7,8 @@ from ottla.common.clock import SystemClock
 from ottla.common.protocol.messages.produce import ProduceRequest
 from ottla.common.records.batch import ATTRIBUTES_AT, BASE_TIMESTAMP_AT, CRC_AT, CURRENT_MAGIC, HEADER_BYTES, MAGIC_AT
 from ottla.common.records.crc32c import crc32c
-from ottla.dialects.kafka.admission import Exchange, Interceptor
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.server.dialects.kafka.admission import Exchange, Interceptor
+from ottla.server.dialects.kafka.responses import RequestContext
 
 RECENT_MS: Final = 300_000
 """How long a client may hold a record before sending it: librdkafka's default delivery timeout."""

@@ -3,14 +3,6 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from ottla.broker.broker import Broker
-from ottla.broker.metadata.create_topics import USE_DEFAULT, TopicSpec
-from ottla.broker.metadata.image import PartitionImage
-from ottla.broker.metadata.topic_names import check_not_internal
-from ottla.broker.partition import Partition, PartitionRead
-from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.runtime.waiting import wait_for
-from ottla.broker.topics import Topic
 from ottla.client.arguments.validation import unknown
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.common.config.topic_settings import TOPIC_SETTINGS
@@ -21,6 +13,14 @@ from ottla.common.records.reading import decode, split_readable
 from ottla.common.records.record import Record
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import NO_TIMESTAMP_MS, IsolationLevel
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.metadata.create_topics import USE_DEFAULT, TopicSpec
+from ottla.server.broker.metadata.image import PartitionImage
+from ottla.server.broker.metadata.topic_names import check_not_internal
+from ottla.server.broker.partition import Partition, PartitionRead
+from ottla.server.broker.runtime.time_slices import Steps
+from ottla.server.broker.runtime.waiting import wait_for
+from ottla.server.broker.topics import Topic
 from ottla.testing.clock_skew import ClockSkew
 from ottla.testing.config import unknown_settings
 

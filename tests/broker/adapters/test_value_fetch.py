@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.adapters.value_fetch import ValueFetch
-from ottla.broker.adapters.value_reader import CHUNK_BYTES
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.engine import Pending
 from ottla.errors import CorruptMessage, KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
+from ottla.server.broker.adapters.value_fetch import ValueFetch
+from ottla.server.broker.adapters.value_reader import CHUNK_BYTES
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.storage_interface import Pending
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.support.batches import append_values

@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.admin.loggers import MODULES, alter_logger_resources, alter_loggers, describe_loggers
-from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.common.config.alter import ConfigOperation
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError
+from ottla.server.broker.admin.loggers import MODULES, alter_logger_resources, alter_loggers, describe_loggers
+from ottla.server.broker.metadata.alter_configs import ConfigAlteration
 
 SET, DELETE, APPEND, SUBTRACT = ConfigOperation
 LOGGER = 8
-NAME = "ottla.broker.broker"
-LATE = "ottla.storage.cleanup.cleaner"
+NAME = "ottla.server.broker.broker"
+LATE = "ottla.server.storage.cleanup.cleaner"
 SOURCE = Path(__file__).parents[3] / "src"
 
 
@@ -41,14 +41,14 @@ def test_a_logger_inherits_the_root_level_until_it_has_its_own() -> None:
 
 
 def test_every_broker_module_with_a_logger_is_listed() -> None:
-    of_others = {SOURCE / "ottla" / broker for broker in ("cli", "client", "console", "testing")}
+    of_others = {SOURCE / "ottla" / part for part in ("cli", "client", "server/console", "testing", "toolkit")}
     logging_files = {
         path
         for path in SOURCE.rglob("*.py")
         if "getLogger(__name__)" in path.read_text(encoding="utf-8") and not of_others & set(path.parents)
     }
     names = [".".join(path.relative_to(SOURCE).with_suffix("").parts) for path in logging_files]
-    assert sorted([*names, "ottla.common.health"]) == list(MODULES)
+    assert sorted([*names, "ottla.broker.security.audit", "ottla.common.health"]) == list(MODULES)
 
 
 def test_a_module_that_is_not_loaded_has_its_logger(monkeypatch: pytest.MonkeyPatch) -> None:

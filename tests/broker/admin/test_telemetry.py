@@ -4,8 +4,8 @@ import itertools
 
 import pytest
 
-from ottla.broker.admin.telemetry import PUSH_INTERVAL_MS, REMEMBERED_CLIENTS, SUBSCRIPTION_ID, Telemetry
 from ottla.errors import KafkaError
+from ottla.server.broker.admin.telemetry import PUSH_INTERVAL_MS, REMEMBERED_CLIENTS, SUBSCRIPTION_ID, Telemetry
 from ottla.testing.clock import START_WALL_MS, ManualClock
 
 NOBODY = bytes(16)

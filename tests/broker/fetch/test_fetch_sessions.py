@@ -4,7 +4,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from ottla.broker.fetch.fetch_sessions import (
+from ottla.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch, OffsetOutOfRange
+from ottla.model import ZERO_TOPIC_ID
+from ottla.server.broker.fetch.fetch_sessions import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
     LAST_EPOCH,
@@ -14,11 +16,9 @@ from ottla.broker.fetch.fetch_sessions import (
     PartitionKey,
     next_epoch,
 )
-from ottla.broker.fetch.plan import FetchEntry
-from ottla.broker.partition import PartitionRead
-from ottla.engine import LogOffsets
-from ottla.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch, OffsetOutOfRange
-from ottla.model import ZERO_TOPIC_ID
+from ottla.server.broker.fetch.plan import FetchEntry
+from ottla.server.broker.partition import PartitionRead
+from ottla.server.storage_interface import LogOffsets
 from ottla.testing.clock import START_WALL_MS, ManualClock
 
 EVICTION_SECONDS = 120.0

@@ -7,17 +7,17 @@ from functools import partial
 
 import pytest
 
-from ottla.broker.fetch.passes import MAX_LOADS
-from ottla.broker.fetch.plan import FetchPlan
-from ottla.broker.fetch.reader import WAKES_PER_STEP
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.runtime.loop import run_steps
-from ottla.broker.runtime.time_slices import SLICE_SECONDS
-from ottla.broker.runtime.waiting import wait_for
 from ottla.common.config.broker_config import BrokerConfig
-from ottla.engine import Pending
 from ottla.model import IsolationLevel
-from ottla.server import Server
+from ottla.server.broker.fetch.passes import MAX_LOADS
+from ottla.server.broker.fetch.plan import FetchPlan
+from ottla.server.broker.fetch.reader import WAKES_PER_STEP
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.runtime.loop import run_steps
+from ottla.server.broker.runtime.time_slices import SLICE_SECONDS
+from ottla.server.broker.runtime.waiting import wait_for
+from ottla.server.server import Server
+from ottla.server.storage_interface import Pending
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.broker.harness import TOPIC, append, batch, broker_with_topic, entry

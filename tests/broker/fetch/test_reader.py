@@ -5,12 +5,6 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from ottla.broker.fetch.plan import FetchEntry, FetchPlan
-from ottla.broker.fetch.reader import FetchReader
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.broker.partition import Partition, PartitionRead
-from ottla.broker.runtime.purgatory import Purgatory, Waiting
 from ottla.errors import (
     InconsistentTopicId,
     NotLeaderOrFollower,
@@ -19,6 +13,12 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import IsolationLevel, TopicId
+from ottla.server.broker.fetch.plan import FetchEntry, FetchPlan
+from ottla.server.broker.fetch.reader import FetchReader
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.broker.partition import Partition, PartitionRead
+from ottla.server.broker.runtime.purgatory import Purgatory, Waiting
 from ottla.testing.cluster import RunningBroker
 from tests.broker.harness import TOPIC, append, batch, broker_with_topic, entry
 from tests.support.turns import finish

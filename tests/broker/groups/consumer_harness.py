@@ -4,13 +4,18 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from uuid import UUID
 
-from ottla.broker.groups.assignors import TopicIdPartition
-from ottla.broker.groups.classic.rebalance import GroupServices
-from ottla.broker.groups.consumer.group import ConsumerGroup
-from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
-from ottla.broker.groups.coordinator import GroupCoordinator
-from ottla.broker.groups.group import MemberClaim
-from ottla.broker.metadata.records import (
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.config.resource_type import ResourceType
+from ottla.errors import KafkaError
+from ottla.server.broker.groups.assignors import TopicIdPartition
+from ottla.server.broker.groups.classic.rebalance import GroupServices
+from ottla.server.broker.groups.consumer.group import ConsumerGroup
+from ottla.server.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
+from ottla.server.broker.groups.coordinator import GroupCoordinator
+from ottla.server.broker.groups.group import MemberClaim
+from ottla.server.broker.metadata.records import (
     ConfigRecord,
     FeatureLevelRecord,
     MetadataRecord,
@@ -19,11 +24,6 @@ from ottla.broker.metadata.records import (
     TopicRecord,
     encode_record,
 )
-from ottla.common.clock import Timers
-from ottla.common.config.broker_config import BrokerConfig
-from ottla.common.config.current_config import CurrentConfig
-from ottla.common.config.resource_type import ResourceType
-from ottla.errors import KafkaError
 from ottla.testing.clock import ManualClock
 from tests.broker.groups.harness import GroupHarness, MemoryShards, load_shards, shard_services
 from tests.broker.metadata.harness import LEVEL, NODE_ID, state_of, topic_id

@@ -5,9 +5,17 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
-from ottla.broker.groups.classic.group import ClassicGroup
-from ottla.broker.groups.classic.rebalance import GroupServices
-from ottla.broker.groups.classic.requests import (
+from ottla.common.clock import Timers
+from ottla.common.config.broker_config import BrokerConfig
+from ottla.common.config.current_config import CurrentConfig
+from ottla.common.health.health import Health
+from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
+from ottla.common.protocol.internal.framing import CoordinatorRecord, decode_group_record, encode_versioned
+from ottla.errors import KafkaError
+from ottla.model import TopicPartition
+from ottla.server.broker.groups.classic.group import ClassicGroup
+from ottla.server.broker.groups.classic.rebalance import GroupServices
+from ottla.server.broker.groups.classic.requests import (
     AssignmentProtocol,
     JoinOutcome,
     JoinRequest,
@@ -16,23 +24,15 @@ from ottla.broker.groups.classic.requests import (
     SyncOutcome,
     SyncRequest,
 )
-from ottla.broker.groups.coordinator import GroupCoordinator
-from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.offsets import OffsetToCommit
-from ottla.broker.leadership import SoleLeadership
-from ottla.broker.metadata.records import TopicRecord
-from ottla.broker.runtime.background import BackgroundWork
-from ottla.broker.runtime.shards import ShardServices
-from ottla.broker.runtime.time_slices import TimeSlices
-from ottla.common.clock import Timers
-from ottla.common.config.broker_config import BrokerConfig
-from ottla.common.config.current_config import CurrentConfig
-from ottla.common.health.health import Health
-from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
-from ottla.common.protocol.internal.framing import CoordinatorRecord, decode_group_record, encode_versioned
-from ottla.engine import Shard, StateBatch, StateRecord, StateStore, Ticket
-from ottla.errors import KafkaError
-from ottla.model import TopicPartition
+from ottla.server.broker.groups.coordinator import GroupCoordinator
+from ottla.server.broker.groups.group import MemberClaim
+from ottla.server.broker.groups.offsets import OffsetToCommit
+from ottla.server.broker.leadership import SoleLeadership
+from ottla.server.broker.metadata.records import TopicRecord
+from ottla.server.broker.runtime.background import BackgroundWork
+from ottla.server.broker.runtime.shards import ShardServices
+from ottla.server.broker.runtime.time_slices import TimeSlices
+from ottla.server.storage_interface import Shard, StateBatch, StateRecord, StateStore, Ticket
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import new_ticket, state_of
 from tests.support.turns import start

@@ -9,9 +9,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ottla.broker.groups.assignors import ASSIGNORS, AssignableMember, Assignment, TopicIdPartition, assign_uniform
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.model import TopicId
+from ottla.server.broker.groups.assignors import (
+    ASSIGNORS,
+    AssignableMember,
+    Assignment,
+    TopicIdPartition,
+    assign_uniform,
+)
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from tests.storage.harness import GOLDEN
 
 

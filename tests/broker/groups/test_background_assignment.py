@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.groups.modern import targets
 from ottla.errors import KafkaStorageError
+from ottla.server.broker.groups.modern import targets
 from tests.broker.groups.consumer_harness import ConsumerHarness, owners
 
 

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.groups.classic.requests import LeavingMember, SyncRequest
-from ottla.broker.groups.group import MemberClaim
-from ottla.engine import Shard, StateBatch
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError, NotCoordinator
 from ottla.model import OFFSETS_TOPIC, TopicPartition
+from ottla.server.broker.groups.classic.requests import LeavingMember, SyncRequest
+from ottla.server.broker.groups.group import MemberClaim
+from ottla.server.storage_interface import Shard, StateBatch
 from tests.broker.groups.consumer_harness import ConsumerHarness, first_heartbeat
 from tests.broker.groups.harness import PARTITIONS, GroupHarness, MemoryShards, load_shards
 from tests.support.turns import start

@@ -4,10 +4,6 @@ from collections.abc import Sequence
 
 import pytest
 
-from ottla.broker.groups.consumer.requests import HeartbeatOutcome
-from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.offsets import CommittedOffset, offset_record
-from ottla.broker.groups.shard import encode_group_record, tombstone
 from ottla.common.protocol.internal.framing import CoordinatorRecord
 from ottla.common.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue
 from ottla.common.protocol.internal.share_group_records import (
@@ -29,7 +25,6 @@ from ottla.common.protocol.internal.streams_group_records import (
     StreamsGroupTopologyValue,
 )
 from ottla.common.protocol.schema import Message
-from ottla.engine import Shard, StateBatch, StateRecord
 from ottla.errors import (
     GroupIdNotFound,
     IllegalGeneration,
@@ -39,6 +34,11 @@ from ottla.errors import (
     UnknownMemberId,
 )
 from ottla.model import OFFSETS_TOPIC, TopicPartition
+from ottla.server.broker.groups.consumer.requests import HeartbeatOutcome
+from ottla.server.broker.groups.group import MemberClaim
+from ottla.server.broker.groups.offsets import CommittedOffset, offset_record
+from ottla.server.broker.groups.shard import encode_group_record, tombstone
+from ottla.server.storage_interface import Shard, StateBatch, StateRecord
 from tests.broker.groups.consumer_harness import ConsumerHarness, first_heartbeat
 from tests.broker.groups.harness import PARTITIONS, GroupHarness, MemoryShards
 from tests.support.turns import start

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.broker.runtime.lease import Lease
+from ottla.server.broker.runtime.lease import Lease
 from tests.broker.groups import consumer_harness
 from tests.broker.groups.consumer_harness import ConsumerHarness
 from tests.broker.groups.harness import shard_services
@@ -27,7 +27,7 @@ def lease():
 def harness(lease, monkeypatch):
     monkeypatch.setattr(consumer_harness, "shard_services", lambda *parts: replace(shard_services(*parts), lease=lease))
     harness = ConsumerHarness(group_consumer_session_timeout_ms="10000", group_consumer_min_session_timeout_ms="10000")
-    monkeypatch.setattr("ottla.broker.runtime.lease.time", SimpleNamespace(monotonic=harness.clock.monotonic))
+    monkeypatch.setattr("ottla.server.broker.runtime.lease.time", SimpleNamespace(monotonic=harness.clock.monotonic))
     harness.topic("t", 1)
     return harness
 

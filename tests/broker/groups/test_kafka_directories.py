@@ -6,17 +6,17 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.groups.classic.group import ClassicGroup
-from ottla.broker.groups.coordinator import GroupCoordinator
-from ottla.broker.groups.shard import encode_group_record
 from ottla.common.clock import Timers
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.current_config import CurrentConfig
 from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
 from ottla.common.protocol.internal.framing import CoordinatorRecord, decode_group_record, decode_versioned
-from ottla.engine import Shard, StateRecord
 from ottla.model import OFFSETS_TOPIC
-from ottla.storage.state_store import LocalStateStore
+from ottla.server.broker.groups.classic.group import ClassicGroup
+from ottla.server.broker.groups.coordinator import GroupCoordinator
+from ottla.server.broker.groups.shard import encode_group_record
+from ottla.server.storage.state_store import LocalStateStore
+from ottla.server.storage_interface import Shard, StateRecord
 from ottla.testing.clock import ManualClock
 from tests.broker.groups.harness import load_shards, make_coordinator
 from tests.broker.kafka_directories import DIRECTORIES, expectation

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.groups.classic.requests import LeavingMember
-from ottla.broker.groups.member_log import LEFT, NEW_MEMBER, TIMEOUTS, replacing
+from ottla.server.broker.groups.classic.requests import LeavingMember
+from ottla.server.broker.groups.member_log import LEFT, NEW_MEMBER, TIMEOUTS, replacing
 from tests.broker.groups.consumer_harness import ConsumerHarness
 from tests.broker.groups.harness import GroupHarness
 from tests.support import group_wire, streams

@@ -1,7 +1,7 @@
 """The hash of a group's topics: values that Kafka 4.4 stored for known topics."""
 
-from ottla.broker.groups.metadata_hash import NO_TOPICS, hash_group, hash_topic
 from ottla.model import parse_uuid
+from ottla.server.broker.groups.metadata_hash import NO_TOPICS, hash_group, hash_topic
 
 EVENTS = hash_topic(parse_uuid("hvXiWQMuRlGTwl68ruGSAw"), "events", [[]] * 3)
 ORDERS = hash_topic(parse_uuid("Jqia6ZZ_Qsenyq21tv_bLg"), "orders", [[]] * 4)

@@ -6,17 +6,6 @@ from itertools import count, islice
 
 import pytest
 
-from ottla.broker.groups.classic.rebalance import GroupServices
-from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.offset_commits import GROUPS_PER_STEP
-from ottla.broker.groups.offsets import (
-    CommittedOffset,
-    CommittedOffsets,
-    OffsetToCommit,
-    offset_record,
-    offset_tombstone,
-)
-from ottla.broker.runtime.background import BackgroundWork
 from ottla.common.system.pauses import Pause
 from ottla.errors import (
     GroupIdNotFound,
@@ -34,6 +23,17 @@ from ottla.errors import (
     UnknownMemberId,
 )
 from ottla.model import TopicPartition
+from ottla.server.broker.groups.classic.rebalance import GroupServices
+from ottla.server.broker.groups.group import MemberClaim
+from ottla.server.broker.groups.offset_commits import GROUPS_PER_STEP
+from ottla.server.broker.groups.offsets import (
+    CommittedOffset,
+    CommittedOffsets,
+    OffsetToCommit,
+    offset_record,
+    offset_tombstone,
+)
+from ottla.server.broker.runtime.background import BackgroundWork
 from tests.broker.groups.harness import TOPIC_ID, GroupHarness, subscription
 from tests.support.turns import finish, start
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.metadata.records import RemoveTopicRecord
 from ottla.errors import KafkaStorageError, NotCoordinator, RecordListTooLarge, UnknownTopicOrPartition
+from ottla.server.broker.metadata.records import RemoveTopicRecord
 from tests.broker.groups.consumer_harness import ConsumerHarness
 from tests.support.turns import finish
 

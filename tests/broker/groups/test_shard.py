@@ -2,12 +2,6 @@
 
 import pytest
 
-from ottla.broker.groups.classic.group import ClassicGroup
-from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.offsets import CommittedOffset, offset_record, offset_tombstone
-from ottla.broker.groups.shard import GroupShard, encode_group_record, tombstone
-from ottla.broker.runtime.shards import ShardLog
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.clock import Timers
 from ottla.common.protocol.internal.framing import CoordinatorRecord
 from ottla.common.protocol.internal.group_records import (
@@ -17,9 +11,15 @@ from ottla.common.protocol.internal.group_records import (
     GroupMetadataValue,
 )
 from ottla.common.protocol.primitives import DecodeError
-from ottla.engine import Shard, StateBatch, StateRecord
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicPartition
+from ottla.server.broker.groups.classic.group import ClassicGroup
+from ottla.server.broker.groups.group import MemberClaim
+from ottla.server.broker.groups.offsets import CommittedOffset, offset_record, offset_tombstone
+from ottla.server.broker.groups.shard import GroupShard, encode_group_record, tombstone
+from ottla.server.broker.runtime.shards import ShardLog
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.storage_interface import Shard, StateBatch, StateRecord
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.groups.harness import GroupHarness, MemoryShards, shard_services
 

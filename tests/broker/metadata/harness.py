@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ottla.broker.metadata.image import ListenerImage, TopicImage
-from ottla.broker.metadata.local_controller import LocalController
-from ottla.broker.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntityData, encode_record
-from ottla.broker.metadata.registration import BrokerIdentity, format_records
-from ottla.broker.metadata.state import MetadataState
 from ottla.common.config.broker_config import BrokerConfig
-from ottla.engine import Shard, StateBatch, StateRecord, Ticket
 from ottla.model import TopicId
+from ottla.server.broker.metadata.image import ListenerImage, TopicImage
+from ottla.server.broker.metadata.local_controller import LocalController
+from ottla.server.broker.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntityData, encode_record
+from ottla.server.broker.metadata.registration import BrokerIdentity, format_records
+from ottla.server.broker.metadata.state import MetadataState
+from ottla.server.storage_interface import Shard, StateBatch, StateRecord, Ticket
 from tests.storage.harness import ManualOffload
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "directories"

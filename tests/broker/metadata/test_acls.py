@@ -6,12 +6,17 @@ from random import Random
 import pytest
 
 from ottla.acls import Acl, AclFilter, Operation, Permission, Resource
-from ottla.broker.metadata.acls import acl_record
-from ottla.broker.metadata.alter_acls import CIDR_METADATA_VERSION, decide_create_acls, decide_delete_acls, match_acls
-from ottla.broker.metadata.records import FeatureLevelRecord, RemoveAccessControlEntryRecord, encode_record
-from ottla.broker.metadata.registration import format_records
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.errors import UnsupportedVersion
+from ottla.server.broker.metadata.acls import acl_record
+from ottla.server.broker.metadata.alter_acls import (
+    CIDR_METADATA_VERSION,
+    decide_create_acls,
+    decide_delete_acls,
+    match_acls,
+)
+from ottla.server.broker.metadata.records import FeatureLevelRecord, RemoveAccessControlEntryRecord, encode_record
+from ottla.server.broker.metadata.registration import format_records
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from tests.broker.metadata.harness import LEVEL, MemoryStore, start, state_of
 from tests.support import naive_acls as naive
 

@@ -4,8 +4,8 @@ import math
 
 import pytest
 
-from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, decide_alter_client_quotas, is_address
-from ottla.broker.metadata.state import MetadataState
+from ottla.server.broker.metadata.alter_client_quotas import QuotaAlteration, decide_alter_client_quotas, is_address
+from ottla.server.broker.metadata.state import MetadataState
 from tests.broker.metadata.harness import quota, state_of
 
 ALICE = {"user": "alice"}

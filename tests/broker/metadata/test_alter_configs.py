@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.metadata.alter_configs import ConfigAlteration, decide_alter_configs
-from ottla.broker.metadata.records import ClearElrRecord, ConfigRecord, FeatureLevelRecord, TopicRecord
+from ottla.server.broker.metadata.alter_configs import ConfigAlteration, decide_alter_configs
+from ottla.server.broker.metadata.records import ClearElrRecord, ConfigRecord, FeatureLevelRecord, TopicRecord
 from tests.broker.metadata.harness import config, state_of, topic_id
 
 SET, DELETE, APPEND = 0, 1, 2

@@ -6,18 +6,18 @@ from base64 import b64decode
 
 import pytest
 
-from ottla.broker.metadata.alter_scram_users import (
+from ottla.server.broker.metadata.alter_scram_users import (
     CredentialAlteration,
     CredentialDeletion,
     CredentialUpsertion,
     decide_alter_scram_users,
 )
-from ottla.broker.metadata.records import (
+from ottla.server.broker.metadata.records import (
     FeatureLevelRecord,
     RemoveUserScramCredentialRecord,
     UserScramCredentialRecord,
 )
-from ottla.broker.metadata.state import MetadataState
+from ottla.server.broker.metadata.state import MetadataState
 from tests.broker.metadata.harness import LEVEL, state_of
 
 SHA_256, SHA_512 = 1, 2

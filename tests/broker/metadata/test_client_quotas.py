@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.metadata.client_quotas import QuotaFilter
 from ottla.errors import KafkaError
+from ottla.server.broker.metadata.client_quotas import QuotaFilter
 from tests.broker.metadata.harness import quota, state_of
 
 EXACT, DEFAULT, ANY = 0, 1, 2

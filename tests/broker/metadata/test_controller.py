@@ -6,28 +6,28 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, decide_alter_client_quotas
-from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.metadata.alter_scram_users import (
+from ottla.common.config.resource_type import ResourceType
+from ottla.errors import InvalidTopicException, KafkaError, KafkaStorageError, PolicyViolation
+from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, TRANSACTION_TOPIC, TopicId
+from ottla.server.broker.metadata.alter_client_quotas import QuotaAlteration, decide_alter_client_quotas
+from ottla.server.broker.metadata.alter_configs import ConfigAlteration
+from ottla.server.broker.metadata.alter_scram_users import (
     CredentialDeletion,
     CredentialUpsertion,
     decide_alter_scram_users,
 )
-from ottla.broker.metadata.create_partitions import GrownTopic
-from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.broker.metadata.features import FORMAT_LEVELS
-from ottla.broker.metadata.local_controller import METADATA_SHARD, LocalController
-from ottla.broker.metadata.records import BeginTransactionRecord, TopicRecord, encode_record
-from ottla.broker.metadata.refusal import MetadataRefused
-from ottla.broker.metadata.registration import format_records
-from ottla.broker.metadata.state import MetadataState
-from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
-from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.common.config.resource_type import ResourceType
-from ottla.engine import Shard, StateRecord, Ticket
-from ottla.errors import InvalidTopicException, KafkaError, KafkaStorageError, PolicyViolation
-from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, TRANSACTION_TOPIC, TopicId
+from ottla.server.broker.metadata.create_partitions import GrownTopic
+from ottla.server.broker.metadata.create_topics import TopicCreation, TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.broker.metadata.features import FORMAT_LEVELS
+from ottla.server.broker.metadata.local_controller import METADATA_SHARD, LocalController
+from ottla.server.broker.metadata.records import BeginTransactionRecord, TopicRecord, encode_record
+from ottla.server.broker.metadata.refusal import MetadataRefused
+from ottla.server.broker.metadata.registration import format_records
+from ottla.server.broker.metadata.state import MetadataState
+from ottla.server.broker.metadata.update_features import FeatureUpdate, decide_update_features
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.storage_interface import Shard, StateRecord, Ticket
 from tests.broker.metadata.harness import (
     DIRECTORY_ID,
     IDENTITY,

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from ottla.broker.metadata.create_partitions import GrownTopic, decide_create_partitions
-from ottla.broker.metadata.records import PartitionRecord, RegisterBrokerRecord, TopicRecord
 from ottla.errors import InvalidRequest, KafkaError, PolicyViolation, UnknownTopicOrPartition
+from ottla.server.broker.metadata.create_partitions import GrownTopic, decide_create_partitions
+from ottla.server.broker.metadata.records import PartitionRecord, RegisterBrokerRecord, TopicRecord
 from tests.broker.metadata.harness import DIRECTORY_ID, state_of, topic_id
 
 T1, T2 = topic_id(1), topic_id(2)

@@ -4,8 +4,10 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicCreation, TopicPlacement, TopicSpec, decide_create_topics
-from ottla.broker.metadata.records import (
+from ottla.errors import KafkaError, PolicyViolation
+from ottla.model import OFFSETS_TOPIC, TopicId
+from ottla.server.broker.metadata.create_topics import TopicCreation, TopicPlacement, TopicSpec, decide_create_topics
+from ottla.server.broker.metadata.records import (
     ClearElrRecord,
     ConfigRecord,
     FeatureLevelRecord,
@@ -14,9 +16,7 @@ from ottla.broker.metadata.records import (
     RegisterBrokerRecord,
     TopicRecord,
 )
-from ottla.broker.metadata.state import MetadataState
-from ottla.errors import KafkaError, PolicyViolation
-from ottla.model import OFFSETS_TOPIC, TopicId
+from ottla.server.broker.metadata.state import MetadataState
 from tests.broker.metadata.harness import DIRECTORY_ID, state_of, topic_id
 
 BROKER = RegisterBrokerRecord(broker_id=1, fenced=False)

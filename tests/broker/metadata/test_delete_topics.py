@@ -1,8 +1,8 @@
 """DeleteTopics, decided: by name, by id, and by confused mixtures of both."""
 
-from ottla.broker.metadata.delete_topics import TopicReference, decide_delete_topics
-from ottla.broker.metadata.records import RemoveTopicRecord, TopicRecord
 from ottla.model import TopicId
+from ottla.server.broker.metadata.delete_topics import TopicReference, decide_delete_topics
+from ottla.server.broker.metadata.records import RemoveTopicRecord, TopicRecord
 from tests.broker.metadata.harness import state_of, topic_id
 
 T1, T2, NOBODY = topic_id(1), topic_id(2), topic_id(9)

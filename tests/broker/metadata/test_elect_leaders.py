@@ -2,14 +2,14 @@
 
 import pytest
 
-from ottla.broker.metadata.elect_leaders import (
+from ottla.errors import InvalidRequest
+from ottla.server.broker.metadata.elect_leaders import (
     ElectionType,
     check_election_type,
     decide_election,
     elections_needed,
 )
-from ottla.broker.metadata.records import PartitionRecord, TopicRecord
-from ottla.errors import InvalidRequest
+from ottla.server.broker.metadata.records import PartitionRecord, TopicRecord
 from tests.broker.metadata.harness import state_of, topic_id
 
 T1 = topic_id(1)

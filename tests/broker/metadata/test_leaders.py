@@ -8,17 +8,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ottla.broker.metadata import leaders
-from ottla.broker.metadata.create_topics import TopicPlacement, TopicSpec, decide_create_topics
-from ottla.broker.metadata.decision import Decision
-from ottla.broker.metadata.placement import eligible_brokers, live_brokers
-from ottla.broker.metadata.reassign_partitions import RequestedReassignment, decide_reassignments
-from ottla.broker.metadata.records import encode_record
-from ottla.broker.metadata.registration import BrokerIdentity, format_records
-from ottla.broker.metadata.state import MetadataState
-from ottla.broker.metadata.unregister import decide_unregister_broker
-from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from ottla.errors import InvalidUpdateVersion, KafkaError
+from ottla.server.broker.metadata import leaders
+from ottla.server.broker.metadata.create_topics import TopicPlacement, TopicSpec, decide_create_topics
+from ottla.server.broker.metadata.decision import Decision
+from ottla.server.broker.metadata.placement import eligible_brokers, live_brokers
+from ottla.server.broker.metadata.reassign_partitions import RequestedReassignment, decide_reassignments
+from ottla.server.broker.metadata.records import encode_record
+from ottla.server.broker.metadata.registration import BrokerIdentity, format_records
+from ottla.server.broker.metadata.state import MetadataState
+from ottla.server.broker.metadata.unregister import decide_unregister_broker
+from ottla.server.broker.metadata.update_features import FeatureUpdate, decide_update_features
 
 
 class Cluster:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.metadata.control import kraft_version_body, kraft_version_level, quorum_voter, voters_body
-from ottla.broker.metadata.quorum import (
+from ottla.server.broker.metadata.control import kraft_version_body, kraft_version_level, quorum_voter, voters_body
+from ottla.server.broker.metadata.quorum import (
     NO_DIRECTORY,
     QuorumImage,
     QuorumListener,

@@ -4,16 +4,16 @@ from collections.abc import Sequence
 
 import pytest
 
-from ottla.broker.metadata.reassign_partitions import RequestedReassignment, decide_reassignments
-from ottla.broker.metadata.records import (
+from ottla.server.broker.metadata.reassign_partitions import RequestedReassignment, decide_reassignments
+from ottla.server.broker.metadata.records import (
     MetadataRecord,
     PartitionRecord,
     RegisterBrokerRecord,
     TopicRecord,
     encode_record,
 )
-from ottla.broker.metadata.registration import format_records
-from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.server.broker.metadata.registration import format_records
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from tests.broker.metadata.harness import LEVEL, MemoryStore, start, state_of, topic_id
 
 T1, HERE, THERE = topic_id(1), b"h" * 16, b"t" * 16

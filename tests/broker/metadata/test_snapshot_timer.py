@@ -1,7 +1,7 @@
 """Snapshots by age."""
 
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.clock import Timers
+from ottla.server.broker.metadata.create_topics import TopicSpec
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import MemoryStore, start
 

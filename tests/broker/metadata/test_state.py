@@ -6,8 +6,11 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.metadata.image import PartitionImage
-from ottla.broker.metadata.records import (
+from ottla.common.config.resource_type import ResourceType
+from ottla.common.records.batch import split_batches
+from ottla.model import format_uuid
+from ottla.server.broker.metadata.image import PartitionImage
+from ottla.server.broker.metadata.records import (
     AbortTransactionRecord,
     AccessControlEntryRecord,
     BeginTransactionRecord,
@@ -27,13 +30,10 @@ from ottla.broker.metadata.records import (
     UnfenceBrokerRecord,
     encode_record,
 )
-from ottla.broker.metadata.refusal import MetadataRefused
-from ottla.broker.metadata.scram_users import ScramMechanism
-from ottla.broker.metadata.state import MetadataState
-from ottla.common.config.resource_type import ResourceType
-from ottla.common.records.batch import split_batches
-from ottla.model import format_uuid
-from ottla.storage.kraft.snapshots import parse_snapshot_name
+from ottla.server.broker.metadata.refusal import MetadataRefused
+from ottla.server.broker.metadata.scram_users import ScramMechanism
+from ottla.server.broker.metadata.state import MetadataState
+from ottla.server.storage.kraft.snapshots import parse_snapshot_name
 from tests.broker.metadata.harness import CASES, LEVEL, NODE_ID, expectation, quota, state_of, topic_id, unpack_metadata
 
 T1 = topic_id(1)

@@ -2,14 +2,14 @@
 
 import pytest
 
-from ottla.broker.metadata.records import (
+from ottla.errors import BrokerIdNotRegistered, ControllerIdNotRegistered, InvalidRequest
+from ottla.server.broker.metadata.records import (
     RegisterBrokerRecord,
     RegisterControllerRecord,
     UnregisterBrokerRecord,
     UnregisterControllerRecord,
 )
-from ottla.broker.metadata.unregister import decide_unregister_broker, decide_unregister_controller
-from ottla.errors import BrokerIdNotRegistered, ControllerIdNotRegistered, InvalidRequest
+from ottla.server.broker.metadata.unregister import decide_unregister_broker, decide_unregister_controller
 from tests.broker.metadata.harness import state_of
 
 RECORDS = [

@@ -2,11 +2,11 @@
 
 import pytest
 
-from ottla.broker.metadata.features import FORMAT_LEVELS
-from ottla.broker.metadata.records import ConfigRecord, FeatureLevelRecord
-from ottla.broker.metadata.state import MetadataState
-from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from ottla.errors import InvalidUpdateVersion
+from ottla.server.broker.metadata.features import FORMAT_LEVELS
+from ottla.server.broker.metadata.records import ConfigRecord, FeatureLevelRecord
+from ottla.server.broker.metadata.state import MetadataState
+from ottla.server.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from tests.broker.metadata.harness import state_of
 
 UPGRADE, SAFE, UNSAFE = 1, 2, 3

@@ -19,8 +19,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from ottla.broker.runtime.async_fsync import QUEUE_DEPTH, AsyncFsync
-from ottla.broker.runtime.loop import SYNCED_BY_THREADS, LoopOffload
+from ottla.server.broker.runtime.async_fsync import QUEUE_DEPTH, AsyncFsync
+from ottla.server.broker.runtime.loop import SYNCED_BY_THREADS, LoopOffload
 from tests.support.polling import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the kernel of Linux is asked")

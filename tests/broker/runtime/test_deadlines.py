@@ -1,7 +1,7 @@
 """Deadlines that are moved away again and again."""
 
-from ottla.broker.runtime.deadlines import Deadline
 from ottla.common.clock import Timers
+from ottla.server.broker.runtime.deadlines import Deadline
 from ottla.testing.clock import START_WALL_MS, ManualClock
 
 

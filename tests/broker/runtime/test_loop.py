@@ -3,8 +3,8 @@
 import asyncio
 import time
 
-from ottla.broker.runtime.loop import LoopTimers
 from ottla.common.clock import SystemClock
+from ottla.server.broker.runtime.loop import LoopTimers
 
 
 def test_timer_callbacks_see_the_lag_of_the_loop() -> None:

@@ -1,6 +1,6 @@
 """Overlapping tasks share their waits."""
 
-from ottla.broker.runtime.waiting import TASKS_PER_STEP, Promise, overlap
+from ottla.server.broker.runtime.waiting import TASKS_PER_STEP, Promise, overlap
 from tests.support.turns import finish, start
 
 

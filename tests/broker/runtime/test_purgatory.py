@@ -1,7 +1,7 @@
 """A waiter leaves the purgatory exactly once: completed, expired or cancelled."""
 
-from ottla.broker.runtime.purgatory import Purgatory
 from ottla.common.clock import Timers
+from ottla.server.broker.runtime.purgatory import Purgatory
 
 
 class CountingWaiter:

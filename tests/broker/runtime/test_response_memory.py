@@ -2,11 +2,16 @@
 
 import pytest
 
-from ottla.broker.runtime.heap import PEAK_BYTES, QUIET_SECONDS, HeapTrimmer
-from ottla.broker.runtime.response_memory import FETCH_PATIENCE_SECONDS, PATIENCE_SECONDS, STEP_BYTES, ResponseMemory
-from ottla.broker.runtime.time_slices import TimeSlices
-from ottla.broker.runtime.waiting import Promise
 from ottla.common.clock import Timers
+from ottla.server.broker.runtime.heap import PEAK_BYTES, QUIET_SECONDS, HeapTrimmer
+from ottla.server.broker.runtime.response_memory import (
+    FETCH_PATIENCE_SECONDS,
+    PATIENCE_SECONDS,
+    STEP_BYTES,
+    ResponseMemory,
+)
+from ottla.server.broker.runtime.time_slices import TimeSlices
+from ottla.server.broker.runtime.waiting import Promise
 from tests.support.turns import BusyClock
 
 LIMIT = 64 * STEP_BYTES

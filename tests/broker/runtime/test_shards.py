@@ -2,11 +2,11 @@
 
 import pytest
 
-from ottla.broker.runtime.shards import RECORDS_PER_STEP, ShardSet
-from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.common.clock import Timers
-from ottla.engine import SegmentReplaced, Shard, StateBatch, StateRecord
 from ottla.errors import CoordinatorLoadInProgress, KafkaStorageError, NotCoordinator, NotLeaderOrFollower
+from ottla.server.broker.runtime.shards import RECORDS_PER_STEP, ShardSet
+from ottla.server.broker.runtime.waiting import Promise, wait_for
+from ottla.server.storage_interface import SegmentReplaced, Shard, StateBatch, StateRecord
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.groups.consumer_harness import ConsumerHarness
 from tests.broker.groups.harness import MemoryShards, shard_services

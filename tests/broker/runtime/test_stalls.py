@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from ottla.broker.runtime.stalls import WARN_EVERY_SECONDS, Stalls
+from ottla.server.broker.runtime.stalls import WARN_EVERY_SECONDS, Stalls
 
 pytestmark = pytest.mark.usefixtures("stall_warnings")
 

@@ -6,9 +6,9 @@ import threading
 
 import pytest
 
-from ottla.broker.runtime import threads
-from ottla.broker.runtime.loop import LoopOffload
 from ottla.common.health.waits import AWAITED_SECONDS, BACKGROUND_SECONDS, AwaitedWork
+from ottla.server.broker.runtime import threads
+from ottla.server.broker.runtime.loop import LoopOffload
 from tests.support.polling import until
 
 

@@ -7,8 +7,8 @@ from itertools import pairwise
 
 import pytest
 
-from ottla.broker.runtime.time_slices import MAX_NEW_OBJECTS, PAUSE_SECONDS, SLICE_SECONDS, Steps, TimeSlices
 from ottla.common.clock import Timers
+from ottla.server.broker.runtime.time_slices import MAX_NEW_OBJECTS, PAUSE_SECONDS, SLICE_SECONDS, Steps, TimeSlices
 from ottla.testing.clock import START_WALL_MS, ManualClock
 
 

@@ -6,11 +6,11 @@ from random import Random
 import pytest
 
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, Operation, Pattern, Permission, Resource
-from ottla.broker.metadata.acls import AccessRules, acl_record
-from ottla.broker.metadata.records import RemoveAccessControlEntryRecord
-from ottla.broker.security.authorizer import MAX_CACHED, MAX_CACHED_NAME_LENGTH, Authorizer, require_anonymous
 from ottla.common.config.broker_config import STANDARD_AUTHORIZER
 from ottla.errors import TopicAuthorizationFailed
+from ottla.server.broker.metadata.acls import AccessRules, acl_record
+from ottla.server.broker.metadata.records import RemoveAccessControlEntryRecord
+from ottla.server.broker.security.authorizer import MAX_CACHED, MAX_CACHED_NAME_LENGTH, Authorizer, require_anonymous
 from tests.broker.metadata.harness import config
 from tests.support import naive_acls as naive
 

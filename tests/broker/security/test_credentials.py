@@ -5,14 +5,14 @@ from hashlib import pbkdf2_hmac
 
 import pytest
 
-from ottla.broker.metadata.alter_scram_users import CredentialDeletion, decide_alter_scram_users
-from ottla.broker.metadata.decision import Decision
-from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.broker.security.credentials import MetadataCredentials, create_initial_users
-from ottla.broker.security.delegation_tokens import DelegationTokens
 from ottla.common.config.values import ConfigError
 from ottla.common.security.sasl.exchange import Identity
 from ottla.errors import DelegationTokenExpired, DelegationTokenNotFound, DelegationTokenOwnerMismatch
+from ottla.server.broker.metadata.alter_scram_users import CredentialDeletion, decide_alter_scram_users
+from ottla.server.broker.metadata.decision import Decision
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.broker.security.credentials import MetadataCredentials, create_initial_users
+from ottla.server.broker.security.delegation_tokens import DelegationTokens
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import start
 

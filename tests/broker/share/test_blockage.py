@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.share.blockage import REPORT_AFTER_SECONDS
+from ottla.server.broker.share.blockage import REPORT_AFTER_SECONDS
 from tests.support.polling import until
 from tests.support.share import ACCEPT, RELEASE, Queue, on_manual_clock
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from ottla.broker.runtime.share_state import ARCHIVING
-from ottla.broker.share.dead_letters import RETRY_MS, DeadLetters
 from ottla.errors import KafkaStorageError
+from ottla.server.broker.runtime.share_state import ARCHIVING
+from ottla.server.broker.share.dead_letters import RETRY_MS, DeadLetters
 from tests.simulation.clients.share import GROUP_RESOURCE, REJECT, ShareGroup
 from tests.simulation.loop import MINUTE
 from tests.simulation.scripted import simulated

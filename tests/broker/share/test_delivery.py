@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from ottla.acls import ANONYMOUS, Acl, Operation, Resource
-from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
-from ottla.broker.runtime.time_slices import SLICE_SECONDS, run_to_completion
-from ottla.broker.security.quotas import FETCH
-from ottla.broker.share.log_reader import FIRST_READ_BYTES
 from ottla.common.records.batch import MAGIC_AT
-from ottla.engine import ReadResult, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.storage.log import timestamp_search
+from ottla.server.broker.metadata.alter_client_quotas import QuotaAlteration
+from ottla.server.broker.runtime.time_slices import SLICE_SECONDS, run_to_completion
+from ottla.server.broker.security.quotas import FETCH
+from ottla.server.broker.share.log_reader import FIRST_READ_BYTES
+from ottla.server.storage.log import timestamp_search
+from ottla.server.storage_interface import ReadResult, Ticket
 from tests.broker.harness import batch
 from tests.storage.harness import take_bytes
 from tests.support.acls import AUTHORIZER

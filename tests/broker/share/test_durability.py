@@ -2,7 +2,7 @@
 
 import asyncio
 
-from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
+from ottla.server.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from tests.simulation.clients.share import ACCEPT, ShareGroup
 from tests.simulation.loop import MINUTE
 from tests.simulation.scripted import simulated

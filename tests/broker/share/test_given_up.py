@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.recent_losses import recent_losses
-from ottla.broker.share.given_up import INTERVAL_SECONDS, KEPT_SECONDS
+from ottla.server.broker.recent_losses import recent_losses
+from ottla.server.broker.share.given_up import INTERVAL_SECONDS, KEPT_SECONDS
 from tests.support.polling import until
 from tests.support.share import ACCEPT, REJECT, RELEASE, Queue, on_manual_clock
 
@@ -16,7 +16,7 @@ def counts(broker):
 
 
 def lines(caplog):
-    return [record.getMessage() for record in caplog.records if record.name == "ottla.broker.share.given_up"]
+    return [record.getMessage() for record in caplog.records if record.name == "ottla.server.broker.share.given_up"]
 
 
 async def on_last_attempt(queue, offset=0):

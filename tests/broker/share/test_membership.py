@@ -5,9 +5,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.broker.groups.assignors import AssignableMember, TopicIdPartition
-from ottla.broker.groups.share.assignor import assign
-from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.server.broker.groups.assignors import AssignableMember, TopicIdPartition
+from ottla.server.broker.groups.share.assignor import assign
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from tests.support.share import Queue, error_name, on_manual_clock
 
 

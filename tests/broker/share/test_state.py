@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
-from ottla.broker.runtime.share_state import ACKNOWLEDGED, ARCHIVING, StateRun, merge_runs
-from ottla.broker.share import shard
 from ottla.client.sync import Admin
 from ottla.common.protocol.internal.framing import decode_share_record
 from ottla.errors import CoordinatorLoadInProgress, NotCoordinator
+from ottla.server.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
+from ottla.server.broker.runtime.share_state import ACKNOWLEDGED, ARCHIVING, StateRun, merge_runs
+from ottla.server.broker.share import shard
 from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
 from tests.broker.kafka_directories import DIRECTORIES, expectation

@@ -6,10 +6,10 @@ import inspect
 from random import Random
 from unittest.mock import patch
 
-from ottla.broker.local_peers import LocalPeers
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.model import EPOCH_BUMP_VERSION
-from ottla.server import Server
+from ottla.server.broker.local_peers import LocalPeers
+from ottla.server.server import Server
 from ottla.testing.memory import MemoryFileSystem
 from tests.behaviour.moved_time import LoopClock, MovedTimeLoop, Threads
 from tests.support.transactions import WireProducer, find_coordinators, retrying
@@ -141,8 +141,8 @@ class SimulatedBroker(Restartable):
 
     async def start(self):
         with (
-            patch("ottla.broker.runtime.threads.ThreadPoolExecutor", lambda *_, **__: SlowDisk(self.rng)),
-            patch("ottla.engines.base.LocalPeers", functools.partial(ScriptedPeers, self)),
+            patch("ottla.server.broker.runtime.threads.ThreadPoolExecutor", lambda *_, **__: SlowDisk(self.rng)),
+            patch("ottla.server.engines.base.LocalPeers", functools.partial(ScriptedPeers, self)),
         ):
             self.server = Server(BrokerConfig.from_properties(self.settings), clock=self.clock, filesystem=self.files)
             self.server._offload._kernel._is_unavailable = True

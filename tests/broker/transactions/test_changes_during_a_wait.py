@@ -6,8 +6,8 @@ import pytest
 
 from ottla import errors
 from ottla.acls import ANONYMOUS, Acl, Operation, Resource
-from ottla.broker.transactions import shard as shard_module
 from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla.server.broker.transactions import shard as shard_module
 from tests.broker.transactions.harness import PARTITIONS, deliver, on_simulated_broker
 from tests.support.acls import AUTHORIZER
 from tests.support.batches import batch

@@ -6,8 +6,6 @@ from copy import copy
 import pytest
 
 from ottla import errors
-from ottla.broker.transactions.participant import Participant
-from ottla.broker.transactions.state import LAST_EPOCH
 from ottla.common.protocol.internal.framing import encode_coordinator_key, encode_versioned
 from ottla.common.protocol.internal.transaction_records import TransactionLogKey, TransactionLogValue
 from ottla.common.protocol.messages.produce import ProduceResponse
@@ -17,8 +15,10 @@ from ottla.common.protocol.messages.write_txn_markers import (
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
-from ottla.engine import StateRecord
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
+from ottla.server.broker.transactions.participant import Participant
+from ottla.server.broker.transactions.state import LAST_EPOCH
+from ottla.server.storage_interface import StateRecord
 from tests.broker.transactions.harness import Connection, deliver, on_simulated_broker
 from tests.support.batches import batch
 from tests.support.transactions import KIP_98, KIP_890, PROTOCOLS, CommittedReader, committed, retrying

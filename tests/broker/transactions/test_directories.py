@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.transactions.state import decode_transaction, encode_transaction
 from ottla.common.protocol.primitives import DecodeError
 from ottla.model import TRANSACTION_TOPIC
+from ottla.server.broker.transactions.state import decode_transaction, encode_transaction
 from ottla.testing.clock import ManualClock
 from tests.broker.kafka_directories import DIRECTORIES, expectation
 from tests.support.transactions import KIP_890, PROTOCOLS, WireProducer, committed, find_coordinators

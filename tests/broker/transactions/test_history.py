@@ -5,10 +5,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from ottla.broker.runtime.shards import ShardLog
-from ottla.broker.transactions import shard, transitions
-from ottla.broker.transactions.state import Status
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
+from ottla.server.broker.runtime.shards import ShardLog
+from ottla.server.broker.transactions import shard, transitions
+from ottla.server.broker.transactions.state import Status
 from tests.broker.transactions.harness import SETTINGS, Restartable, SimulatedBroker, simulate
 from tests.broker.transactions.history import COMMITTED, History
 from tests.support.process import started

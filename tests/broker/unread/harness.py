@@ -81,7 +81,7 @@ def on_scene(settings=None):
     def decorate(test):
         async def run(world, client, **arguments):
             scene = Scene(world, client)
-            with patch.object(logging.getLogger("ottla.broker.unread.losses"), "handlers", [scene]):
+            with patch.object(logging.getLogger("ottla.server.broker.unread.losses"), "handlers", [scene]):
                 await test(scene, **arguments)
 
         wrapper = simulated({"offsets.retention.check.interval.ms": 3000} | (settings or {}))(run)

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.storage.logdir.checkpointer import Checkpointer
+from ottla.server.storage.logdir.checkpointer import Checkpointer
 from tests.broker.unread.harness import LASTING_OFFSETS, on_scene
 from tests.simulation.audit import Auditor
 from tests.simulation.loop import DAY, HOUR, MINUTE
@@ -186,7 +186,7 @@ async def test_an_abandoned_group_is_logged_ever_more_rarely_and_no_record_is_le
 async def test_a_count_beyond_the_inspected_records_is_an_upper_bound(scene):
     await scene.create()
     await scene.move("g", 3)
-    with patch("ottla.broker.runtime.peer_calls.INSPECTION_READS_BYTES", [1]):
+    with patch("ottla.server.broker.runtime.peer_calls.INSPECTION_READS_BYTES", [1]):
         await scene.start_after()
     assert "up to 37 record(s)" in scene.warnings[0]
 

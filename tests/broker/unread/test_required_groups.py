@@ -5,10 +5,10 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.broker.unread.starts import RequiredStarts
 from ottla.client import OffsetAndMetadata, TopicPartition, sync
-from ottla.dialects.kafka.handlers.offset_fetch import NOT_COMMITTED
 from ottla.errors import CoordinatorLoadInProgress, InvalidConfig, KafkaStorageError
+from ottla.server.broker.unread.starts import RequiredStarts
+from ottla.server.dialects.kafka.handlers.offset_fetch import NOT_COMMITTED
 from tests.broker.unread.harness import REQUIRED, on_scene
 from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.support.share import Queue, on_manual_clock

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ottla.client import GroupSettings, IsolationLevel, ProducerSettings, TopicPartition, sync
-from ottla.storage.backup import manifest
+from ottla.server.storage.backup import manifest
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import Ottla
 from tests.support.polling import wait_until
@@ -135,7 +135,7 @@ def test_an_exactly_once_pipeline_resumes_on_a_restored_online_backup(ottla, tmp
 def test_a_directory_that_changes_without_a_lock_is_no_backup(ottla, original, monkeypatch):
     shutil.copytree(original, "data")
     monkeypatch.setattr(
-        "ottla.storage.backup.create.check_space", lambda *_: Path(f"data/ledger-0/{9:020}.log").touch()
+        "ottla.server.storage.backup.create.check_space", lambda *_: Path(f"data/ledger-0/{9:020}.log").touch()
     )
     assert "changed during the backup" in ottla("backup", "create", "backup", "--data", "data").err
     assert "is an incomplete backup" in ottla("backup", "verify", "backup").err

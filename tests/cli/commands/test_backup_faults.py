@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from ottla.client import sync
-from ottla.storage.backup.create import BackupWriter
-from ottla.storage.backup.files import LocalBackupFiles
+from ottla.server.storage.backup.create import BackupWriter
+from ottla.server.storage.backup.files import LocalBackupFiles
 from tests.cli.harness import Ottla
 from tests.dialects.jafka import harness as jafka
 from tests.support.polling import wait_until
@@ -223,7 +223,7 @@ def test_the_rest_is_backed_up_after_the_loss_of_the_directory_with_the_metadata
 def test_each_file_is_synced_although_a_sync_of_the_volume_reports_success(ottla, monkeypatch):
     """As on FUSE, where it does nothing."""
     synced = set()
-    monkeypatch.setattr("ottla.storage.backup.files._MANY_FILES", 1)
+    monkeypatch.setattr("ottla.server.storage.backup.files._MANY_FILES", 1)
     monkeypatch.setattr(LocalBackupFiles, "sync_volume", lambda *_: True)
     for name in ("sync_file", "sync_directory"):
         monkeypatch.setattr(LocalBackupFiles, name, lambda _, path: synced.add(Path(path)))
@@ -261,7 +261,7 @@ def test_a_full_destination_is_named(ottla, monkeypatch, command):
 
 
 def test_files_of_several_chunks_are_copied_and_verified_whole(ottla, monkeypatch):
-    monkeypatch.setattr("ottla.storage.backup.files.CHUNK_BYTES", 100_001)
+    monkeypatch.setattr("ottla.server.storage.backup.files.CHUNK_BYTES", 100_001)
     assert create(ottla).code == 0
     assert ottla("backup", "restore", "backup", "--data", "restored").code == 0
     assert Path("restored", FIRST).read_bytes() == Path("data", FIRST).read_bytes()

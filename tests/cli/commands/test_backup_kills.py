@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from ottla.client import sync
-from ottla.storage.backup import responder
-from ottla.storage.backup.files import LocalBackupFiles
-from ottla.storage.backup.state import check_usable
-from ottla.storage.logdir.directory import DirectoryError
+from ottla.server.storage.backup import responder
+from ottla.server.storage.backup.files import LocalBackupFiles
+from ottla.server.storage.backup.state import check_usable
+from ottla.server.storage.logdir.directory import DirectoryError
 from tests.cli.harness import Ottla
 from tests.metrics.harness import monitored, scrape
 from tests.support.kills import Run, fail, kill, press_ctrl_c, run_command

@@ -10,7 +10,7 @@ import pytest
 from ottla.acls import AclFilter
 from ottla.client import IsolationLevel, ProducerSettings, TopicPartition, sync
 from ottla.client.admin.configs import ConfigResource
-from ottla.storage.backup.serving import complete_backup
+from ottla.server.storage.backup.serving import complete_backup
 from ottla.testing.clock import ManualClock
 from tests.cli.harness import Ottla
 from tests.support.acls import AS_SUPER_USER

@@ -480,11 +480,17 @@ def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, is
 @pytest.mark.parametrize(
     ("words", "heavy"),
     [
-        (["--help"], {"asyncio", "rich", "uvloop", "ottla.client", "ottla.server"}),
-        (["consume", "--help"], {"asyncio", "rich", "uvloop", "ottla.client.network.cluster", "ottla.server"}),
-        (["perf", "produce", "--help"], {"asyncio", "rich", "uvloop", "ottla.client.network.cluster", "ottla.server"}),
-        (["commitlog", "import", "--help"], {"rich", "uvloop", "ottla.client.network.cluster", "ottla.server"}),
-        (["topics", "--help"], {"rich", "uvloop", "ottla.client.consumer", "ottla.client.producer", "ottla.server"}),
+        (["--help"], {"asyncio", "rich", "uvloop", "ottla.client", "ottla.server.server"}),
+        (["consume", "--help"], {"asyncio", "rich", "uvloop", "ottla.client.network.cluster", "ottla.server.server"}),
+        (
+            ["perf", "produce", "--help"],
+            {"asyncio", "rich", "uvloop", "ottla.client.network.cluster", "ottla.server.server"},
+        ),
+        (["commitlog", "import", "--help"], {"rich", "uvloop", "ottla.client.network.cluster", "ottla.server.server"}),
+        (
+            ["topics", "--help"],
+            {"rich", "uvloop", "ottla.client.consumer", "ottla.client.producer", "ottla.server.server"},
+        ),
     ],
     ids=["ottla", "consume", "perf", "commitlog", "topics"],
 )

@@ -17,8 +17,6 @@ from threading import Thread
 import pytest
 import yaml
 
-from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.broker.security.credentials import create_initial_users
 from ottla.cli.commands.host import command
 from ottla.cli.commands.host.alerts import RULES
 from ottla.cli.commands.host.history import Origin, find_candidates
@@ -30,6 +28,8 @@ from ottla.client.config.properties import ClientProperties
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.properties import read_properties
 from ottla.common.security.tls.certificates import create_authority, issue_certificate
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.broker.security.credentials import create_initial_users
 from tests.broker.metadata.harness import start
 from tests.cli.harness import Ottla
 from tests.cli.json_shapes import misfit

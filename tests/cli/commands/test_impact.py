@@ -231,5 +231,7 @@ def test_the_console_requires_a_group_of_an_existing_topic(ottla_broker, press, 
 
 def test_the_console_does_not_offer_the_setting_on_kafka(ottla_broker, press, monkeypatch):
     ottla_broker.create_topic("u")
-    monkeypatch.setattr("ottla.console.queries.health.read_health", AsyncMock(return_value=ClusterHealth((), [1])))
+    monkeypatch.setattr(
+        "ottla.server.console.queries.health.read_health", AsyncMock(return_value=ClusterHealth((), [1]))
+    )
     assert REQUIRED not in press("/topics/u/settings/retention.ms", value="-1").text

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from ottla.broker.share.blockage import REPORT_AFTER_SECONDS
 from ottla.client import TopicPartition, sync
 from ottla.client.admin import ConfigResource
+from ottla.server.broker.share.blockage import REPORT_AFTER_SECONDS
 from tests.cli.harness import Ottla
 from tests.console.support import rows, text_of, visiting
 from tests.support.polling import wait_until
@@ -45,7 +45,7 @@ def page(ottla_broker, monkeypatch):
             return (await client.get(path)).raise_for_status()
 
     monkeypatch.setattr("ottla.client.admin.losses.MAX_SECONDS", 60)
-    monkeypatch.setattr("ottla.console.queries.health.MAX_SECONDS", 60)
+    monkeypatch.setattr("ottla.server.console.queries.health.MAX_SECONDS", 60)
     return lambda path: asyncio.run(get(path))
 
 

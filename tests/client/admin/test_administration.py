@@ -16,7 +16,6 @@ from ottla.client.admin.quorum import UpgradeType
 from ottla.client.admin.replicas import LogDirectory
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity, ScramCredential, ScramMechanism, salted
 from ottla.common.protocol.apis import ApiKey
-from ottla.dialects.kafka.router import Router
 from ottla.errors import (
     BrokerIdNotRegistered,
     ElectionNotNeeded,
@@ -27,6 +26,7 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import NO_PRODUCER_ID
+from ottla.server.dialects.kafka.router import Router
 from ottla.testing.cluster import RunningBroker, running_broker
 
 T0 = TopicPartition("t", 0)

@@ -21,8 +21,8 @@ def member(**settings):
 
 @staged
 async def test_a_member_that_shares_no_assignor_is_told_which_to_add(script, caplog, monkeypatch):
-    caplog.set_level(logging.INFO, "ottla.broker.groups.member_log")
-    monkeypatch.setattr(logging.getLogger("ottla.broker.groups.member_log"), "handlers", [caplog.handler])
+    caplog.set_level(logging.INFO, "ottla.server.broker.groups.member_log")
+    monkeypatch.setattr(logging.getLogger("ottla.server.broker.groups.member_log"), "handlers", [caplog.handler])
     await script.fill("t", 1)
     async with member(assignors=["roundrobin"]) as old, member() as new:
         await old.subscribe("t")

@@ -387,7 +387,7 @@ async def test_until_end_raises_if_a_partition_keeps_failing(script, monkeypatch
     def fail(*_):
         raise OffsetNotAvailable
 
-    monkeypatch.setattr("ottla.broker.share.share_partition.SharePartition._find_reset_offset", fail)
+    monkeypatch.setattr("ottla.server.broker.share.share_partition.SharePartition._find_reset_offset", fail)
     await prepare(script, 1)
     with pytest.raises(RequestTimedOut, match="cannot fetch from broker"):
         async with asyncio.timeout(30):

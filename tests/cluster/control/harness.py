@@ -8,13 +8,13 @@ from dataclasses import replace
 
 from ottla.cli.common.cluster_services import existing_cluster
 from ottla.client import Admin
-from ottla.cluster.errors import ClusterError
-from ottla.cluster.limits import COMMAND_LIMITS, Limits
-from ottla.cluster.tools.health import read_health
-from ottla.cluster.tools.recovery import accept_loss
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.model import TopicPartition
-from ottla.server import Server
+from ottla.server.cluster.errors import ClusterError
+from ottla.server.cluster.limits import COMMAND_LIMITS, Limits
+from ottla.server.cluster.tools.health import read_health
+from ottla.server.cluster.tools.recovery import accept_loss
+from ottla.server.server import Server
 from tests.cluster.proxy import Proxy
 from tests.cluster.routing import RoutedConnection
 from tests.support.polling import until

@@ -7,7 +7,7 @@ import pytest
 from ottla.acls import Acl, AclFilter, Operation, Permission, Resource
 from ottla.client.admin.configs import ConfigResource
 from ottla.errors import MessageTooLarge, TopicAuthorizationFailed
-from ottla.server import StartError
+from ottla.server.server import StartError
 from tests.cluster.control.harness import clustered
 from tests.support.batches import batch
 from tests.support.polling import until

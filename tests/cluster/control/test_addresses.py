@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ottla.broker.metadata.image import ListenerImage
-from ottla.cluster.control import advertised_ports
-from ottla.cluster.control.addresses import describe_shared_addresses
-from ottla.cluster.tools.health import read_health
 from ottla.common.config.listeners import Listener
 from ottla.common.health.health import Health
+from ottla.server.broker.metadata.image import ListenerImage
+from ottla.server.cluster.control import advertised_ports
+from ottla.server.cluster.control.addresses import describe_shared_addresses
+from ottla.server.cluster.tools.health import read_health
 from tests.cluster.control.harness import clustered
 from tests.support.polling import until
 from tests.support.ports import find_free_port

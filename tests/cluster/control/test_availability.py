@@ -11,12 +11,12 @@ import pytest
 from ottla.cli.commands.ready import why_not_ready
 from ottla.client import Admin, ClusterSettings, Consumer
 from ottla.client.errors import ConnectionLost
-from ottla.cluster.control.probes import Probes
-from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
-from ottla.cluster.limits import COMMAND_LIMITS
-from ottla.cluster.store.object_store import ObjectStore
-from ottla.cluster.tools.removal import remove_broker
 from ottla.model import TopicPartition
+from ottla.server.cluster.control.probes import Probes
+from ottla.server.cluster.errors import ClusterError, DatabaseError, StoreError
+from ottla.server.cluster.limits import COMMAND_LIMITS
+from ottla.server.cluster.store.object_store import ObjectStore
+from ottla.server.cluster.tools.removal import remove_broker
 from tests.cluster.control.harness import LARGE, SHORT_LEASE, clustered, until_reported
 from tests.cluster.proxy import EXPIRED_TOKEN, Proxy
 from tests.support.polling import until
@@ -202,7 +202,7 @@ async def test_the_last_broker_can_be_removed_after_a_crash(nodes):
 @clustered
 async def test_a_partition_that_moves_during_its_load_is_not_reported_as_lost(nodes, monkeypatch):
     node = await nodes.start(1)
-    monkeypatch.setattr("ottla.cluster.data.loader.Loader._read_manifests", lambda *_: asyncio.sleep(0, {}))
+    monkeypatch.setattr("ottla.server.cluster.data.loader.Loader._read_manifests", lambda *_: asyncio.sleep(0, {}))
     await (await nodes.admin(node)).create_topic("t", partitions=1)
     await until(lambda: node.broker.partitions_of("t")[0].load_error)
     assert "accept-loss" not in "".join(node.server.readiness_problems())

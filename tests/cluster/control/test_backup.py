@@ -11,15 +11,15 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
-from ottla.broker.metadata.lost_ids import EPOCH_MARGIN
 from ottla.cli.common.cluster_services import existing_cluster
-from ottla.cluster.control import startup
-from ottla.cluster.errors import NotOwner
-from ottla.cluster.store_owner import Claimant
-from ottla.cluster.tools.check import check_cluster
 from ottla.errors import ProducerFenced, UnknownMemberId
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
-from ottla.server import StartError
+from ottla.server.broker.metadata.lost_ids import EPOCH_MARGIN
+from ottla.server.cluster.control import startup
+from ottla.server.cluster.errors import NotOwner
+from ottla.server.cluster.store_owner import Claimant
+from ottla.server.cluster.tools.check import check_cluster
+from ottla.server.server import StartError
 from tests.cluster.control.harness import clustered
 from tests.cluster.services import Postgres
 from tests.support.group_wire import Member

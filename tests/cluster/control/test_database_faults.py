@@ -7,11 +7,11 @@ from uuid import uuid4
 import asyncpg
 import pytest
 
-from ottla.cluster.data.maintenance import Maintenance
-from ottla.cluster.database.sessions import Database
-from ottla.cluster.tools.health import read_health
-from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.model import TopicPartition
+from ottla.server.cluster.data.maintenance import Maintenance
+from ottla.server.cluster.database.sessions import Database
+from ottla.server.cluster.tools.health import read_health
+from ottla.server.cluster.tools.stopped import fence_stopped_brokers
 from tests.cluster.control.harness import LARGE, SHORT_LEASE, clustered, until_reported
 from tests.support.polling import until
 
@@ -86,7 +86,7 @@ async def test_health_passes_if_only_the_brokers_may_write(nodes, database_url):
 
 @clustered
 async def test_health_only_warns_of_a_snapshot_that_keeps_old_renewals(nodes, database_url, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.tools.health.OLD_LEASE_VERSIONS", 10)
+    monkeypatch.setattr("ottla.server.cluster.tools.health.OLD_LEASE_VERSIONS", 10)
     await nodes.start(1)
     backup = await asyncpg.connect(database_url)
     nodes.cleanup.callback(backup.terminate)

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.cluster.control.probes import ENTRY_PROBE_BYTES
-from ottla.cluster.data.uploader import upload
-from ottla.cluster.errors import StoreError, StoreRefused
-from ottla.cluster.store import folder
 from ottla.common.health.health import ProblemKind
 from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.errors import NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.model import ProducerIdentity, TopicPartition
+from ottla.server.cluster.control.probes import ENTRY_PROBE_BYTES
+from ottla.server.cluster.data.uploader import upload
+from ottla.server.cluster.errors import StoreError, StoreRefused
+from ottla.server.cluster.store import folder
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.support.batches import batch, writable_batch
 from tests.support.polling import until

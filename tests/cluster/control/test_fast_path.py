@@ -2,8 +2,8 @@
 
 import asyncio
 
-from ottla.engine import Ticket
 from ottla.model import TopicPartition
+from ottla.server.storage_interface import Ticket
 from tests.cluster.control.harness import clustered
 from tests.support.batches import batch
 from tests.support.polling import until
@@ -34,7 +34,9 @@ def end_offsets(node):
 @clustered
 async def test_a_request_for_several_partitions_is_not_decoded(nodes, monkeypatch):
     node, decoded = await start_with_topic(nodes), []
-    monkeypatch.setattr("ottla.dialects.kafka.cluster_gate.ClusterGate.on_request", lambda _, one: decoded.append(one))
+    monkeypatch.setattr(
+        "ottla.server.dialects.kafka.cluster_gate.ClusterGate.on_request", lambda _, one: decoded.append(one)
+    )
     assert await produce(node, [batch(b"v")] * 3) == [0, 0, 0]
     assert (end_offsets(node), decoded) == ([2, 2, 2], [])
 

@@ -4,16 +4,16 @@ import asyncio
 
 import pytest
 
-from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN
-from ottla.broker.transactions.markers import NEEDS_NO_MARKER
-from ottla.cluster.control.metadata_log import Proposal
-from ottla.cluster.errors import DatabaseError
 from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.common.protocol.messages.produce import ProduceResponse
-from ottla.engine import Ticket
 from ottla.errors import NotCoordinator, TopicAlreadyExists
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC, ProducerIdentity, TopicPartition, TxnMarker
-from ottla.server import StartError
+from ottla.server.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN
+from ottla.server.broker.transactions.markers import NEEDS_NO_MARKER
+from ottla.server.cluster.control.metadata_log import Proposal
+from ottla.server.cluster.errors import DatabaseError
+from ottla.server.server import StartError
+from ottla.server.storage_interface import Ticket
 from tests.cluster.control.harness import SHORT_LEASE, clustered
 from tests.cluster.services import Postgres
 from tests.support.batches import batch

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.cluster.control.fitness import Check, Failure, Fitness, Verdict
-from ottla.cluster.limits import Limits
+from ottla.server.cluster.control.fitness import Check, Failure, Fitness, Verdict
+from ottla.server.cluster.limits import Limits
 
 BROKEN = Failure("it is broken")
 

@@ -5,16 +5,16 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ottla.broker.metadata.records import BrokerRegistrationChangeRecord
-from ottla.cluster.control import leases
-from ottla.cluster.control.halt import halt, resume
-from ottla.cluster.control.leases import LeaseKeeper
-from ottla.cluster.control.metadata_log import Proposal, read_batches
-from ottla.cluster.database.schema import HALTED, IMPORTING
-from ottla.cluster.errors import ClusterError, CommitsLost, CorruptData
-from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.errors import NotLeaderOrFollower
+from ottla.server.broker.metadata.records import BrokerRegistrationChangeRecord
+from ottla.server.cluster.control import leases
+from ottla.server.cluster.control.halt import halt, resume
+from ottla.server.cluster.control.leases import LeaseKeeper
+from ottla.server.cluster.control.metadata_log import Proposal, read_batches
+from ottla.server.cluster.database.schema import HALTED, IMPORTING
+from ottla.server.cluster.errors import ClusterError, CommitsLost, CorruptData
+from ottla.server.cluster.tools.stopped import fence_stopped_brokers
 from tests.cluster.control.harness import clustered
 from tests.support.batches import batch
 from tests.support.polling import until
@@ -170,7 +170,7 @@ async def test_offline_commands_refuse_a_running_broker_and_fence_a_silent_one(n
 
     node, silent = await nodes.start(1), set()
     lease_id = node.control.metadata.lease_id
-    monkeypatch.setattr("ottla.cluster.tools.stopped.find_silent_leases", find_silent)
+    monkeypatch.setattr("ottla.server.cluster.tools.stopped.find_silent_leases", find_silent)
     with pytest.raises(ClusterError, match="still running: 1"):
         await nodes.tool(fence)
     silent.add(lease_id)

@@ -10,11 +10,11 @@ from ottla.common.protocol.messages.list_groups import ListGroupsRequest
 from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.common.protocol.messages.sync_group import SyncGroupRequest
 from ottla.common.protocol.messages.unregister_broker import UnregisterBrokerRequest
-from ottla.dialects.kafka.handlers.produce_fast_path import TIMEOUT_FACTOR
-from ottla.engine import Ticket
 from ottla.errors import CoordinatorLoadInProgress, NotLeaderOrFollower, RebalanceInProgress, RequestTimedOut
 from ottla.model import TopicPartition
-from ottla.server import StartError
+from ottla.server.dialects.kafka.handlers.produce_fast_path import TIMEOUT_FACTOR
+from ottla.server.server import StartError
+from ottla.server.storage_interface import Ticket
 from tests.cluster.control.harness import SHORT_LEASE, SHORT_LEASE_MS, clustered
 from tests.support.batches import batch
 from tests.support.polling import until

@@ -9,7 +9,6 @@ from ottla.acls import ANONYMOUS, Acl, Operation, Permission, Resource
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.dialer import open_connection
 from ottla.client.security.sasl import SaslScram
-from ottla.cluster.control.metadata_log import read_batches, read_log, write_snapshot
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
@@ -26,6 +25,7 @@ from ottla.errors import (
     SaslAuthenticationFailed,
     TopicAuthorizationFailed,
 )
+from ottla.server.cluster.control.metadata_log import read_batches, read_log, write_snapshot
 from tests.cluster.control.harness import clustered
 from tests.security.support import SASL, plain_login, scram_login
 from tests.support.acls import AUTHORIZER

@@ -7,9 +7,9 @@ import math
 import asyncpg
 import pytest
 
-from ottla.cluster.tools.health import read_health
-from ottla.cluster.tools.missing_reports import Finding, Look, ReportWatch
 from ottla.common.health.health import Problem, ProblemKind
+from ottla.server.cluster.tools.health import read_health
+from ottla.server.cluster.tools.missing_reports import Finding, Look, ReportWatch
 from tests.cluster.control.harness import clustered, until_reported
 from tests.support.polling import until
 
@@ -112,7 +112,7 @@ async def test_a_starting_broker_owes_no_report_before_it_has_joined(nodes, shor
         has_lease.set()
         await may_join.wait()
 
-    monkeypatch.setattr("ottla.cluster.control.plane.ControlPlane._wait_for_predecessor", wait)
+    monkeypatch.setattr("ottla.server.cluster.control.plane.ControlPlane._wait_for_predecessor", wait)
     starting = asyncio.create_task(nodes.start(2))
     await has_lease.wait()
     await until_healthy(nodes)

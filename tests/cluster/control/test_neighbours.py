@@ -8,10 +8,10 @@ import pytest
 
 from ottla.cli.commands.ready import why_not_ready
 from ottla.client.admin.configs import ConfigResource
-from ottla.cluster.database.neighbours import SnapshotHolders
-from ottla.cluster.errors import DatabaseError
-from ottla.cluster.tools.health import read_health
-from ottla.engines.base import StartError
+from ottla.server.cluster.database.neighbours import SnapshotHolders
+from ottla.server.cluster.errors import DatabaseError
+from ottla.server.cluster.tools.health import read_health
+from ottla.server.engines.base import StartError
 from tests.cluster.control.harness import SHORT_LEASE, clustered
 from tests.support.polling import until
 from tests.support.process import OTTLA

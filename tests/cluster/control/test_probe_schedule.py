@@ -5,10 +5,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ottla.cluster.control.probe_schedule import ProbeSchedule
-from ottla.cluster.control.reports import publish_report, read_reports
-from ottla.cluster.errors import DatabaseError
-from ottla.cluster.limits import Limits
+from ottla.server.cluster.control.probe_schedule import ProbeSchedule
+from ottla.server.cluster.control.reports import publish_report, read_reports
+from ottla.server.cluster.errors import DatabaseError
+from ottla.server.cluster.limits import Limits
 from tests.cluster.control.harness import clustered
 from tests.support.polling import until
 

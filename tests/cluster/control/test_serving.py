@@ -4,8 +4,8 @@ import math
 
 import pytest
 
-from ottla.cluster.control.serving import Moment, Serving
-from ottla.cluster.limits import Limits
+from ottla.server.cluster.control.serving import Moment, Serving
+from ottla.server.cluster.limits import Limits
 
 
 def renewed_at_zero(working_at=-math.inf):

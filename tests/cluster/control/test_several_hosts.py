@@ -12,14 +12,14 @@ import pytest
 
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost
-from ottla.cluster.control.fitness import Check
-from ottla.cluster.control.reports import can_another_lead
-from ottla.cluster.errors import DatabaseError
-from ottla.cluster.tools.health import read_health
-from ottla.cluster.tools.removal import remove_broker
 from ottla.common.health.health import ProblemKind
 from ottla.common.security.tls.certificates import issue_certificate
-from ottla.dialects.rejections import MIN_HANG_UPS
+from ottla.server.cluster.control.fitness import Check
+from ottla.server.cluster.control.reports import can_another_lead
+from ottla.server.cluster.errors import DatabaseError
+from ottla.server.cluster.tools.health import read_health
+from ottla.server.cluster.tools.removal import remove_broker
+from ottla.server.dialects.rejections import MIN_HANG_UPS
 from tests.cluster.control.harness import clustered, until_reported
 from tests.security.support import CA, TLS_CLIENT, key_store, principal
 from tests.support.polling import until
@@ -71,7 +71,7 @@ async def test_a_replaced_broker_exits_when_it_returns(nodes):
 
     await until(old.control.failure.done)
     assert "has been replaced" in old.control.failure.result()
-    with patch("ottla.cluster.control.monitor.withdraw_report") as withdraw_report:
+    with patch("ottla.server.cluster.control.monitor.withdraw_report") as withdraw_report:
         await nodes.stop(old)
     withdraw_report.assert_not_called()  # the report of this node id is the successor's
     assert not (await nodes.tool(read_health)).problems
@@ -95,7 +95,9 @@ async def test_a_broker_joins_again_if_its_successor_has_died(nodes, write_recov
         note_failure(DatabaseError("cut off"))
         await until(lambda: old.control._monitor.fitness.is_failing(Check.COMMITS))
         # The broker must not learn that no peer can lead before it sees its successor.
-        with patch("ottla.cluster.control.monitor.can_another_lead", side_effect=DatabaseError("cut off")) as ask:
+        with patch(
+            "ottla.server.cluster.control.monitor.can_another_lead", side_effect=DatabaseError("cut off")
+        ) as ask:
             old.proxy.restore()
             successor = await until(lambda: old.control.successor)
             ask.reset_mock()

@@ -2,10 +2,10 @@
 
 import asyncio
 
-from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.client import ShareConsumer
 from ottla.errors import KafkaStorageError
 from ottla.model import OFFSETS_TOPIC
+from ottla.server.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from tests.cluster.control.harness import clustered
 from tests.support.polling import until
 from tests.support.share import ACCEPT, REJECT, SETTINGS, Queue

@@ -4,9 +4,9 @@ from itertools import count
 
 import pytest
 
-from ottla.cluster.control.silence import Beat, Silence
-from ottla.cluster.limits import Limits
 from ottla.common.config.broker_config import BrokerConfig
+from ottla.server.cluster.control.silence import Beat, Silence
+from ottla.server.cluster.limits import Limits
 
 
 @pytest.mark.parametrize(

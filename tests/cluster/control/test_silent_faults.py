@@ -10,14 +10,14 @@ from unittest.mock import AsyncMock
 import pytest
 from aiokafka import AIOKafkaProducer
 
-from ottla.cluster.control.fitness import Failure
-from ottla.cluster.control.peers import OVERDUE_SECONDS
-from ottla.cluster.errors import StoreError
-from ottla.cluster.limits import COMMAND_LIMITS, Limits
-from ottla.cluster.store.database_store import DatabaseStore
-from ottla.cluster.tools.health import read_health
 from ottla.common.health.health import Problem, ProblemKind
 from ottla.model import LATEST_TIMESTAMP, TopicPartition
+from ottla.server.cluster.control.fitness import Failure
+from ottla.server.cluster.control.peers import OVERDUE_SECONDS
+from ottla.server.cluster.errors import StoreError
+from ottla.server.cluster.limits import COMMAND_LIMITS, Limits
+from ottla.server.cluster.store.database_store import DatabaseStore
+from ottla.server.cluster.tools.health import read_health
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.cluster.proxy import Proxy
 from tests.support.polling import until
@@ -324,7 +324,7 @@ async def test_health_warns_of_a_wrong_clock(nodes, database_store, frequent_che
 
     with monkeypatch.context() as patch:
         wrong = SimpleNamespace(time=lambda: time.time() + seconds, monotonic=time.monotonic)
-        patch.setattr("ottla.cluster.control.monitor.time", wrong)
+        patch.setattr("ottla.server.cluster.control.monitor.time", wrong)
         (warning,) = await until(warnings)
     assert warning.startswith("broker 1: the clock is ") and f"s {words} the database's" in warning
     await until(is_corrected)

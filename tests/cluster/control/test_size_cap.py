@@ -12,9 +12,9 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from ottla.cli.commands.host.rollback import find_dynamic_settings
 from ottla.client.admin.admin import NewTopic
 from ottla.client.admin.configs import ConfigResource
-from ottla.cluster.tools.health import read_health
 from ottla.common.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 from ottla.errors import KafkaStorageError
+from ottla.server.cluster.tools.health import read_health
 from tests.cluster.control.harness import clustered, until_reported
 from tests.support.batches import batch
 from tests.support.polling import until

@@ -9,8 +9,8 @@ import pytest
 
 from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.common.protocol.messages.produce import ProduceResponse
-from ottla.dialects.kafka.handlers.produce_fast_path import start_commit_timeout
 from ottla.errors import NotLeaderOrFollower
+from ottla.server.dialects.kafka.handlers.produce_fast_path import start_commit_timeout
 from tests.cluster.control.harness import SHORT_LEASE, clustered
 from tests.support.batches import batch
 from tests.support.polling import until

@@ -11,13 +11,13 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.cli.common.cluster_services import DATABASE, STORE
-from ottla.cluster.control.leases import find_silent_leases
-from ottla.cluster.control.startup import rule_out_store_copy
-from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner
-from ottla.cluster.services import MARKER_KEY, open_services
-from ottla.cluster.store_owner import CLAIM_KEY, Claimant, verify_owner
-from ottla.cluster.tools.health import read_health
-from ottla.server import StartError
+from ottla.server.cluster.control.leases import find_silent_leases
+from ottla.server.cluster.control.startup import rule_out_store_copy
+from ottla.server.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner
+from ottla.server.cluster.services import MARKER_KEY, open_services
+from ottla.server.cluster.store_owner import CLAIM_KEY, Claimant, verify_owner
+from ottla.server.cluster.tools.health import read_health
+from ottla.server.server import StartError
 from tests.cluster.control.harness import LARGE, clustered
 from tests.cluster.services import Postgres
 from tests.support.polling import until
@@ -69,7 +69,7 @@ async def test_a_physical_copy_with_the_latest_claim_waits_for_the_next_one(node
         await production.control._monitor.probes.claim_store()
         return set()
 
-    monkeypatch.setattr("ottla.cluster.control.startup.find_silent_leases", claim_meanwhile)
+    monkeypatch.setattr("ottla.server.cluster.control.startup.find_silent_leases", claim_meanwhile)
     with pytest.raises(StartError, match="outdated copy"):
         await nodes.start(2, {DATABASE: url})
 
@@ -79,7 +79,7 @@ async def test_a_copy_with_the_default_lease_outwaits_a_late_claim(nodes, monkey
     await nodes.stop(await nodes.start(1))
     await nodes.sql("update ottla.lease set fenced = false, timeout_ms = 3000")
     seconds = itertools.count()
-    monkeypatch.setattr("ottla.cluster.control.leases.time", SimpleNamespace(monotonic=seconds.__next__))
+    monkeypatch.setattr("ottla.server.cluster.control.leases.time", SimpleNamespace(monotonic=seconds.__next__))
     assert await nodes.tool(lambda services: find_silent_leases(services.database.session()))
     assert next(seconds) > 10
 

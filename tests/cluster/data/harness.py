@@ -5,18 +5,18 @@ import functools
 from dataclasses import replace
 from uuid import uuid4
 
-from ottla.broker.runtime.loop import LoopOffload
-from ottla.cluster.data import history, manifest, pager
-from ottla.cluster.data.cache_directory import CacheDirectory
-from ottla.cluster.data.log import ClusterLog
-from ottla.cluster.limits import COMMAND_LIMITS
-from ottla.cluster.ownership import Assignment, assign_partitions
-from ottla.cluster.services import open_services
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.reading import decode
-from ottla.engine import Pending, ReadLimit
 from ottla.model import IsolationLevel, ProducerIdentity, TopicId, TopicPartition, TxnMarker
+from ottla.server.broker.runtime.loop import LoopOffload
+from ottla.server.cluster.data import history, manifest, pager
+from ottla.server.cluster.data.cache_directory import CacheDirectory
+from ottla.server.cluster.data.log import ClusterLog
+from ottla.server.cluster.limits import COMMAND_LIMITS
+from ottla.server.cluster.ownership import Assignment, assign_partitions
+from ottla.server.cluster.services import open_services
+from ottla.server.storage_interface import Pending, ReadLimit
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.engine.conformance import bytes_of
 from tests.support.batches import writable_batch

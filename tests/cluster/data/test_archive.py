@@ -6,17 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cluster.data import packer, sealer
-from ottla.cluster.data.log import ClusterStateStore
-from ottla.cluster.errors import StoreError
-from ottla.cluster.ownership import delete_topics
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.compression import Codec
-from ottla.engine import Pending, Shard
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.model import EARLIEST_TIMESTAMP, MAX_TIMESTAMP, OFFSETS_TOPIC, TopicPartition
-from ottla.storage.log import timestamp_search
+from ottla.server.cluster.data import packer, sealer
+from ottla.server.cluster.data.log import ClusterStateStore
+from ottla.server.cluster.errors import StoreError
+from ottla.server.cluster.ownership import delete_topics
+from ottla.server.storage.log import timestamp_search
+from ottla.server.storage_interface import Pending, Shard
 from tests.cluster.data.harness import (
     BUDGET,
     LARGE,

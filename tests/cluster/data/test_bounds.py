@@ -7,14 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from ottla.cluster.data import block_cache, compactor, loader, packer, restore, sealer, segments, wal
-from ottla.cluster.data.log import ClusterStateStore
-from ottla.cluster.errors import CommitsLost, StoreError
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.compression import Codec
-from ottla.engine import Shard
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import OFFSETS_TOPIC, TopicPartition
+from ottla.server.cluster.data import block_cache, compactor, loader, packer, restore, sealer, segments, wal
+from ottla.server.cluster.data.log import ClusterStateStore
+from ottla.server.cluster.errors import CommitsLost, StoreError
+from ottla.server.storage_interface import Shard
 from tests.cluster.data.harness import BUDGET, LARGE, OTHER, TP, completed, durable, on_loop, settled, use_small_pages
 from tests.support.polling import until
 

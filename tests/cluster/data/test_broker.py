@@ -15,7 +15,7 @@ from ottla.common.protocol.messages.delete_records import (
 )
 from ottla.errors import KafkaStorageError, RequestTimedOut
 from ottla.model import EARLIEST_TIMESTAMP
-from ottla.server import Server, StartError
+from ottla.server.server import Server, StartError
 from tests.cluster.brokers import LONG_LEASE
 from tests.cluster.data.harness import LARGE, TP
 from tests.cluster.proxy import Proxy
@@ -66,7 +66,7 @@ import asyncio, sys, ottla.cli.serve.command
 from ottla.testing import running_broker
 async def main():
     async with running_broker():
-        print({"asyncpg", "obstore", "ottla.cluster"} & set(sys.modules))
+        print({"asyncpg", "obstore", "ottla.server.cluster"} & set(sys.modules))
 asyncio.run(main())
 """
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "set()\n"

@@ -5,11 +5,11 @@ from uuid import uuid4
 
 import pytest
 
-from ottla.cluster.data import collector, orphans, wal
-from ottla.cluster.errors import NotOwner
-from ottla.cluster.ownership import delete_topics
-from ottla.cluster.store_owner import Claimant
 from ottla.model import TopicPartition
+from ottla.server.cluster.data import collector, orphans, wal
+from ottla.server.cluster.errors import NotOwner
+from ottla.server.cluster.ownership import delete_topics
+from ottla.server.cluster.store_owner import Claimant
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, topic_id
 
 pytestmark = pytest.mark.usefixtures("database_store")

@@ -9,16 +9,16 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ottla.cluster.data import committer, sealer
-from ottla.cluster.data.cache_directory import CacheDirectory
-from ottla.cluster.data.log import ClusterStateStore
-from ottla.cluster.errors import ClusterError, StoreError
 from ottla.common.records.compression import Codec
 from ottla.common.records.validation import ProduceRules, validate_produced
-from ottla.engine import ReadLimit, Shard
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import OFFSETS_TOPIC, TopicPartition
-from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER
+from ottla.server.cluster.data import committer, sealer
+from ottla.server.cluster.data.cache_directory import CacheDirectory
+from ottla.server.cluster.data.log import ClusterStateStore
+from ottla.server.cluster.errors import ClusterError, StoreError
+from ottla.server.storage.logdir.directory import CLUSTER_CACHE_MARKER
+from ottla.server.storage_interface import ReadLimit, Shard
 from tests.cluster.data.harness import BUDGET, LARGE, OTHER, TP, durable, on_loop, settled, topic_id
 from tests.cluster.proxy import Proxy
 from tests.support.batches import writable_batch

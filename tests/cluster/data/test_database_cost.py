@@ -6,9 +6,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import asyncpg
 import pytest
 
-from ottla.cluster.data import collector, old_snapshots, packer, sealer, vacuum, wal, writer
-from ottla.cluster.errors import DatabaseFull, StoreError
 from ottla.common.config.log_config import LogConfig
+from ottla.server.cluster.data import collector, old_snapshots, packer, sealer, vacuum, wal, writer
+from ottla.server.cluster.errors import DatabaseFull, StoreError
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, transactional
 from tests.support.polling import until
 
@@ -21,7 +21,7 @@ BULK = LARGE * 2
 def small_thresholds(monkeypatch):
     monkeypatch.setattr(sealer, "DIRECT_SEAL_BYTES", len(BULK))
     for module in ("sealer", "maintenance"):
-        monkeypatch.setattr(f"ottla.cluster.data.{module}.EARLY_SEAL_BYTES", len(LARGE))
+        monkeypatch.setattr(f"ottla.server.cluster.data.{module}.EARLY_SEAL_BYTES", len(LARGE))
 
 
 @asynccontextmanager

@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ottla.cluster.data import writer
-from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, DatabaseFull
 from ottla.errors import NotLeaderOrFollower
+from ottla.server.cluster.data import writer
+from ottla.server.cluster.errors import ClusterError, CommitsLost, DatabaseError, DatabaseFull
 from tests.cluster.data.harness import LARGE, TP, durable, on_loop, settled
 from tests.cluster.proxy import Proxy
 from tests.cluster.services import Postgres

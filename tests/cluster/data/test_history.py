@@ -4,12 +4,12 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.cluster.data import block_cache, compactor, pager, retention
-from ottla.cluster.errors import DatabaseError
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import MAX_TIMESTAMP
+from ottla.server.cluster.data import block_cache, compactor, pager, retention
+from ottla.server.cluster.errors import DatabaseError
+from ottla.server.storage_interface import ReadLimit
 from tests.cluster.data.harness import TP, completed, durable, on_loop, transactional, use_small_pages
 from tests.cluster.proxy import Proxy
 from tests.support.polling import until

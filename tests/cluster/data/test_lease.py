@@ -5,9 +5,9 @@ import math
 
 import pytest
 
-from ottla.cluster.errors import CommitsLost, LeaseLost
 from ottla.common.config.log_config import LogConfig
 from ottla.errors import NotLeaderOrFollower
+from ottla.server.cluster.errors import CommitsLost, LeaseLost
 from tests.cluster.data.harness import LARGE, TP, completed, on_loop, use_small_pages
 
 pytestmark = pytest.mark.usefixtures("database_store")

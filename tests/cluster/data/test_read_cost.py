@@ -6,13 +6,13 @@ import sys
 
 import pytest
 
-from ottla.engine import ReadLimit
+from ottla.server.storage_interface import ReadLimit
 from tests.cluster.data.harness import TP, on_loop
 
 COUNT_FAULTS = """
 import asyncio, resource
-from ottla.cluster.data.block_cache import READ_AHEAD_BLOCKS, BlockCache
-from ottla.cluster.data.segments import BLOCK_BYTES
+from ottla.server.cluster.data.block_cache import READ_AHEAD_BLOCKS, BlockCache
+from ottla.server.cluster.data.segments import BLOCK_BYTES
 
 async def start():
     BlockCache(store=None, directory=None, clock=None, offload=None, capacity_bytes=0)

@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 
-from ottla.cluster.database.sessions import DatabaseSession
-from ottla.cluster.store.object_store import ObjectStore
+from ottla.server.cluster.database.sessions import DatabaseSession
+from ottla.server.cluster.store.object_store import ObjectStore
 from tests.behaviour.moved_time import MovedTimeLoop, Threads
 from tests.behaviour.recordings import listed, recorded_server
 from tests.behaviour.replayer import replay_all

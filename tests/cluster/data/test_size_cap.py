@@ -6,13 +6,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.cluster.data import size_cap, usage
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.common.config.size_cap import CLUSTER_CAP, POLICY_SETTING
-from ottla.engine import ALL_FINISHED
 from ottla.errors import OutOfSpace
-from ottla.storage.log.guard_without_broker import GuardWithoutBroker
+from ottla.server.cluster.data import size_cap, usage
+from ottla.server.storage.log.guard_without_broker import GuardWithoutBroker
+from ottla.server.storage_interface import ALL_FINISHED
 from tests.cluster.data.harness import OTHER, TP, completed, durable, on_loop, topic_id, transactional
 from tests.support.polling import until
 

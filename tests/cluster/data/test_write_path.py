@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from ottla.cluster.data import inline_budget, writer
-from ottla.cluster.data.inline_budget import InlineBudget
 from ottla.common.config.broker_config import BrokerConfig
+from ottla.server.cluster.data import inline_budget, writer
+from ottla.server.cluster.data.inline_budget import InlineBudget
 from ottla.testing.clock import ManualClock
 from tests.cluster.data.harness import BUDGET, LARGE, OTHER, TP, durable, on_loop
 

@@ -9,7 +9,7 @@ import pytest
 
 from ottla.cli.common.cluster_services import existing_cluster
 from ottla.client import sync
-from ottla.cluster.tools.health import read_health
+from ottla.server.cluster.tools.health import read_health
 from tests.cluster.brokers import Cluster
 from tests.cluster.numbers import NUMBERED_PARTITIONS, TOPIC, Numbers, spawn
 from tests.cluster.patroni.site import PROGRAMS, SECONDS, Site

@@ -10,10 +10,10 @@ import math
 from collections import Counter
 from typing import NamedTuple
 
-from ottla.cluster.control.fitness import Check, Failure, Fitness, Verdict
-from ottla.cluster.control.probe_schedule import ProbeSchedule
-from ottla.cluster.control.serving import Moment, Serving
-from ottla.cluster.control.silence import Beat, Silence
+from ottla.server.cluster.control.fitness import Check, Failure, Fitness, Verdict
+from ottla.server.cluster.control.probe_schedule import ProbeSchedule
+from ottla.server.cluster.control.serving import Moment, Serving
+from ottla.server.cluster.control.silence import Beat, Silence
 from tests.cluster.simulation.faults import attempt
 
 PARTITIONS = 12

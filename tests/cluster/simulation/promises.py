@@ -3,8 +3,8 @@
 import operator
 from random import Random
 
-from ottla.cluster.limits import Limits
 from ottla.common.config.broker_config import BrokerConfig
+from ottla.server.cluster.limits import Limits
 from tests.cluster.simulation.faults import SHARED_KINDS, SINGLE_KINDS, SLOW_KINDS, Fault, draw_spans
 from tests.cluster.simulation.model import Broker, World
 

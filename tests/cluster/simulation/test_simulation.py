@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.cluster.control.fitness import Check, Failure
-from ottla.cluster.control.silence import Silence
+from ottla.server.cluster.control.fitness import Check, Failure
+from ottla.server.cluster.control.silence import Silence
 from tests.cluster.simulation import promises
 from tests.cluster.simulation.model import Broker
 

@@ -6,10 +6,10 @@ from functools import partial
 
 import asyncpg
 
-from ottla.cluster.data.sealer import DIRECT_SEAL_BYTES
-from ottla.cluster.errors import ClusterError
 from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.model import TopicPartition
+from ottla.server.cluster.data.sealer import DIRECT_SEAL_BYTES
+from ottla.server.cluster.errors import ClusterError
 from tests.cluster.control.harness import LARGE
 from tests.cluster.sweep.scene import TOPIC
 from tests.support.wire import broker_at

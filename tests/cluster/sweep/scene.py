@@ -7,11 +7,11 @@ from uuid import UUID
 
 import asyncpg
 
-from ottla.cluster.errors import ServiceError
-from ottla.cluster.tools.check import check_cluster
-from ottla.cluster.tools.health import read_health
 from ottla.errors import NotLeaderOrFollower
-from ottla.server import StartError
+from ottla.server.cluster.errors import ServiceError
+from ottla.server.cluster.tools.check import check_cluster
+from ottla.server.cluster.tools.health import read_health
+from ottla.server.server import StartError
 from tests.cluster.control.harness import Nodes
 from tests.cluster.sweep.link import Link
 from tests.support.batches import batch

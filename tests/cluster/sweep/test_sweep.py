@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.cluster.data.maintenance import Maintenance
+from ottla.server.cluster.data.maintenance import Maintenance
 from tests.cluster.sweep.faults import KINDS_OF_FAULT, Sweep
 from tests.cluster.sweep.link import Point
 from tests.cluster.sweep.operations import OPERATIONS

@@ -8,7 +8,7 @@ from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, F
 from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.errors import NotLeaderOrFollower
 from ottla.model import LATEST_TIMESTAMP
-from ottla.server import Server
+from ottla.server.server import Server
 from tests.cluster.brokers import LONG_LEASE
 from tests.support.pages import ROOT
 from tests.support.polling import until

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ottla.cluster.data.damaged_rows import LOST_CHECKSUM, read_remains
-from ottla.cluster.data.wal import Run, encode_directory
 from ottla.model import LATEST_TIMESTAMP
+from ottla.server.cluster.data.damaged_rows import LOST_CHECKSUM, read_remains
+from ottla.server.cluster.data.wal import Run, encode_directory
 from tests.cluster.tools.harness import contents, serve
 from tests.support.polling import until
 

@@ -5,10 +5,10 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from ottla.cluster.database.connector import is_standby_missing
-from ottla.cluster.database.progress import find_working_processes
-from ottla.cluster.database.sessions import Database
-from ottla.server import StartError
+from ottla.server.cluster.database.connector import is_standby_missing
+from ottla.server.cluster.database.progress import find_working_processes
+from ottla.server.cluster.database.sessions import Database
+from ottla.server.server import StartError
 from tests.cluster.services import Postgres
 from tests.cluster.tools.harness import contents, fill, serve
 from tests.support.polling import until, wait_until

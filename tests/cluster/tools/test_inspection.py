@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.server import StartError
+from ottla.server.server import StartError
 from tests.cluster.brokers import Cluster
 from tests.cluster.tools.harness import contents, fill, serve
 

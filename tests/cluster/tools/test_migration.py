@@ -13,17 +13,17 @@ from unittest.mock import patch
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from ottla.broker.metadata.records import ConfigRecord, PartitionChangeRecord
-from ottla.cluster.data import restore
-from ottla.cluster.errors import ClusterError, StoreError
-from ottla.cluster.tools import exporter, importer
-from ottla.cluster.tools.export_directory import exporting_to
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.protocol.internal.framing import encode_metadata_record
-from ottla.engines.stopped_broker import open_stopped_broker
 from ottla.model import LATEST_TIMESTAMP
-from ottla.server import StartError
-from ottla.storage.logdir.directory import EXPORT_MARKER, LOCK_FILE
+from ottla.server.broker.metadata.records import ConfigRecord, PartitionChangeRecord
+from ottla.server.cluster.data import restore
+from ottla.server.cluster.errors import ClusterError, StoreError
+from ottla.server.cluster.tools import exporter, importer
+from ottla.server.cluster.tools.export_directory import exporting_to
+from ottla.server.engines.stopped_broker import open_stopped_broker
+from ottla.server.server import StartError
+from ottla.server.storage.logdir.directory import EXPORT_MARKER, LOCK_FILE
 from tests.cluster.brokers import Node
 from tests.cluster.tools.harness import contents, files_of, fill, kafka_directories, serve
 from tests.interop.brokers import KafkaBroker

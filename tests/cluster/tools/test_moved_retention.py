@@ -4,7 +4,7 @@ import pytest
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
-from ottla.server import StartError
+from ottla.server.server import StartError
 from tests.cluster.tools.harness import contents, fill, serve
 
 FOR_EVER = {"log.retention.hours": "-1"}

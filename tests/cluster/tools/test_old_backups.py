@@ -58,7 +58,7 @@ def test_an_imported_backup(tmp_path, monkeypatch, tool, cluster_settings, backu
 
 def test_an_export(tmp_path, monkeypatch, tool, cluster_settings, backup_ms):
     serve(tmp_path / "cache", fill_before(backup_ms), cluster_settings)
-    monkeypatch.setattr("ottla.cluster.tools.exporter.SystemClock", lambda: ManualClock(backup_ms))
+    monkeypatch.setattr("ottla.server.cluster.tools.exporter.SystemClock", lambda: ManualClock(backup_ms))
     tool("export", tmp_path / "exported")
     serve(tmp_path / "exported", check_only_the_old_record_expires, EAGER)
 

@@ -8,10 +8,10 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from ottla.cluster.database.schema import HALTED, IMPORTING
-from ottla.cluster.errors import StoreError
-from ottla.cluster.store.object_store import ObjectStore
-from ottla.cluster.tools import check, importer, salvage
+from ottla.server.cluster.database.schema import HALTED, IMPORTING
+from ottla.server.cluster.errors import StoreError
+from ottla.server.cluster.store.object_store import ObjectStore
+from ottla.server.cluster.tools import check, importer, salvage
 from tests.cluster.brokers import Cluster
 from tests.cluster.tools.harness import contents, fill, serve
 from tests.support.batches import batch

@@ -6,12 +6,12 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.broker.metadata.lost_ids import EPOCH_MARGIN
-from ottla.cluster.errors import DatabaseError, StoreError
-from ottla.cluster.services import open_services
-from ottla.cluster.store.object_store import ObjectStore
-from ottla.cluster.tools import store_move
-from ottla.server import StartError
+from ottla.server.broker.metadata.lost_ids import EPOCH_MARGIN
+from ottla.server.cluster.errors import DatabaseError, StoreError
+from ottla.server.cluster.services import open_services
+from ottla.server.cluster.store.object_store import ObjectStore
+from ottla.server.cluster.tools import store_move
+from ottla.server.server import StartError
 from tests.cluster.tools.harness import contents, fill, serve
 from tests.support.ports import find_free_port
 

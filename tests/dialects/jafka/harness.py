@@ -4,9 +4,9 @@ import asyncio
 import struct
 import zlib
 
-from ottla.broker.partition import take_bytes
 from ottla.common.records.reading import decode
 from ottla.model import IsolationLevel
+from ottla.server.broker.partition import take_bytes
 from ottla.testing.cluster import RunningBroker
 from tests.support.batches import append_values
 

@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 import uvloop
 
-from ottla.broker.adapters.value_reader import CHUNK_BYTES
-from ottla.broker.fetch.plan import FetchEntry, FetchPlan
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.partition import PartitionRead, take_bytes
-from ottla.broker.runtime.purgatory import Waiting
 from ottla.common.records.reading import decode
-from ottla.engine import Pending
 from ottla.errors import UnsupportedForMessageFormat
 from ottla.model import ZERO_TOPIC_ID
+from ottla.server.broker.adapters.value_reader import CHUNK_BYTES
+from ottla.server.broker.fetch.plan import FetchEntry, FetchPlan
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.partition import PartitionRead, take_bytes
+from ottla.server.broker.runtime.purgatory import Waiting
+from ottla.server.storage_interface import Pending
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.jafka.harness import (

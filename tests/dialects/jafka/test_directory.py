@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.jafka_properties import from_jafka
-from ottla.server import Server, StartError
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.server import Server, StartError
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.jafka.harness import Client, fetch, kafka_append, kafka_values, message, offsets, produce
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.dialects.jafka.password import password_check
+from ottla.server.dialects.jafka.password import password_check
 from tests.dialects.jafka.harness import SETTINGS, exchange, frame, text16
 from tests.support.wire import on_broker
 

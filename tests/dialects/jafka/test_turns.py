@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
-from ottla.broker.adapters.value_reader import read_values
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.records.jafka import PIECE_BYTES
 from ottla.errors import UnknownTopicOrPartition
+from ottla.server.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
+from ottla.server.broker.adapters.value_reader import read_values
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.jafka.harness import (
     SECONDS,

@@ -12,10 +12,10 @@ from ottla.common.protocol.messages.produce import (
     ProduceResponse,
     TopicProduceData,
 )
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.session import KafkaSession
-from ottla.dialects.session import Part, Peer
+from ottla.server.dialects.kafka.responses import RequestContext
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.session import KafkaSession
+from ottla.server.dialects.session import Part, Peer
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.batches import writable_batch
 

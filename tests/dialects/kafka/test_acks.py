@@ -10,15 +10,15 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.broker.security.quotas import PRODUCE, REQUEST_TIME
 from ottla.common.protocol.apis import ApiKey
-from ottla.dialects.kafka.dialect import KafkaDialect
-from ottla.dialects.kafka.session import MAX_INLINE_BYTES
-from ottla.dialects.session import Peer
 from ottla.errors import CorruptMessage, KafkaStorageError, OutOfSpace, TransactionalIdAuthorizationFailed
+from ottla.server.broker.metadata.alter_client_quotas import QuotaAlteration
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.broker.security.quotas import PRODUCE, REQUEST_TIME
+from ottla.server.dialects.kafka.dialect import KafkaDialect
+from ottla.server.dialects.kafka.session import MAX_INLINE_BYTES
+from ottla.server.dialects.session import Peer
 from ottla.testing.clock import START_WALL_MS
 from tests.dialects.kafka.conversation import Conversation
 from tests.dialects.kafka.handlers.harness import HandlerHarness

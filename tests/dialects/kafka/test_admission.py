@@ -2,14 +2,14 @@
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.connection import FrameReader, ReceiveBuffers
 from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.common.protocol.messages.produce import ProduceResponse
-from ottla.dialects.kafka.admission import Interceptor
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.session import MAX_INLINE_ELEMENTS, KafkaSession
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.dialects.kafka.admission import Interceptor
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.session import MAX_INLINE_ELEMENTS, KafkaSession
 from tests.dialects.kafka.conversation import TOPIC, Conversation, base_offsets, produce
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 

@@ -7,12 +7,12 @@ request that never pauses.
 import pytest
 
 from ottla import errors
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.common.protocol.apis import ApiKey
-from ottla.dialects.kafka.dialect import KafkaDialect
-from ottla.dialects.kafka.session import MAX_INLINE_BYTES
-from ottla.dialects.session import Peer
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.dialects.kafka.dialect import KafkaDialect
+from ottla.server.dialects.kafka.session import MAX_INLINE_BYTES
+from ottla.server.dialects.session import Peer
 from ottla.testing.clock import START_WALL_MS
 from tests.dialects.kafka.conversation import TOPIC, Conversation, fetch
 from tests.dialects.kafka.handlers.harness import HandlerHarness

@@ -5,15 +5,15 @@ from random import Random
 
 import pytest
 
-from ottla.broker.fetch.plan import LONG_ENTRIES, FetchEntry
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.protocol.codec import decode, encode
 from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState
-from ottla.dialects.kafka.admission import Interceptor
-from ottla.dialects.kafka.handlers.fetch_decoding import MAX_PARSED_ELEMENTS, FetchArguments
-from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.storage.log.segment import SPAN_FROM_BYTES
+from ottla.server.broker.fetch.plan import LONG_ENTRIES, FetchEntry
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.dialects.kafka.admission import Interceptor
+from ottla.server.dialects.kafka.handlers.fetch_decoding import MAX_PARSED_ELEMENTS, FetchArguments
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
+from ottla.server.storage.log.segment import SPAN_FROM_BYTES
 from tests.dialects.kafka.conversation import TOPIC, Conversation, fetch, produce
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 

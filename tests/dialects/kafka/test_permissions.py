@@ -5,13 +5,13 @@ import pytest
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.protocol.codec import decode, encode
 from ottla.common.protocol.schema import StructType
-from ottla.dialects.kafka.entries import (
+from ottla.errors import NotEnoughReplicas
+from ottla.server.dialects.kafka.entries import (
     partition_fields,
 )
-from ottla.dialects.kafka.error_responses import error_response
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.served_apis import SERVED_APIS, Awaited
-from ottla.errors import NotEnoughReplicas
+from ottla.server.dialects.kafka.error_responses import error_response
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS, Awaited
 
 PLAIN = {"string": "x", "uuid": bytes(range(16)), "int16": 1, "int32": 1, "int64": 1, "int8": 1}
 

@@ -7,10 +7,6 @@ import jwt
 import pytest
 
 from ottla.acls import ANONYMOUS, Acl, Operation, Permission, Resource
-from ottla.broker.metadata.alter_scram_users import CredentialUpsertion
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.scram_users import ScramMechanism
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.protocol.messages.fetch import FetchResponse
 from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
@@ -18,6 +14,10 @@ from ottla.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.common.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
 from ottla.common.security.sasl.oauthbearer import client_message
 from ottla.errors import SaslAuthenticationFailed, TopicAuthorizationFailed
+from ottla.server.broker.metadata.alter_scram_users import CredentialUpsertion
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.scram_users import ScramMechanism
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.security.support import SASL, UNSIGNED_JAAS, plain_login, scram_login
 from tests.support import share

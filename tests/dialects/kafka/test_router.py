@@ -6,9 +6,9 @@ from types import ModuleType
 import pytest
 
 from ottla.common.protocol.apis import API, ApiKey
-from ottla.dialects.kafka.dialect import IMPORT_AFTER_SECONDS, KafkaDialect
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.server.dialects.kafka.dialect import IMPORT_AFTER_SECONDS, KafkaDialect
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 
@@ -48,7 +48,7 @@ def test_a_handler_that_cannot_be_imported_now_is_imported_later(
         raise error
 
     with monkeypatch.context() as patch:
-        patch.setattr("ottla.dialects.kafka.router.import_module", fail)
+        patch.setattr("ottla.server.dialects.kafka.router.import_module", fail)
         timers.run_due(harness.broker.clock.monotonic() + IMPORT_AFTER_SECONDS)
     assert dialect.router.known.keys() == {ApiKey.API_VERSIONS}
 

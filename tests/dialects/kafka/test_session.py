@@ -11,9 +11,6 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.codec import Message
 from ottla.common.protocol.connection import FrameReader, ReceiveBuffers, ReceivedResponse
@@ -29,15 +26,18 @@ from ottla.common.protocol.messages.produce import (
 )
 from ottla.common.records.builder import BatchBuilder
 from ottla.common.records.compression import Codec
-from ottla.dialects.kafka.admission import Interceptor
-from ottla.dialects.kafka.cluster_gate import run_handler
-from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.session import HELD_BYTES, MAX_ELEMENTS, MAX_INLINE_ELEMENTS, KafkaSession
-from ottla.dialects.session import Part, Peer
 from ottla.errors import CorruptMessage, InvalidFetchSessionEpoch, OutOfOrderSequenceNumber, UnknownTopicId
-from ottla.storage.log.segment import SPAN_FROM_BYTES
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.broker.runtime.time_slices import TimeSlices
+from ottla.server.dialects.kafka.admission import Interceptor
+from ottla.server.dialects.kafka.cluster_gate import run_handler
+from ottla.server.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS
+from ottla.server.dialects.kafka.responses import RequestContext
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.session import HELD_BYTES, MAX_ELEMENTS, MAX_INLINE_ELEMENTS, KafkaSession
+from ottla.server.dialects.session import Part, Peer
+from ottla.server.storage.log.segment import SPAN_FROM_BYTES
 from tests.dialects.kafka.conversation import TOPIC, Conversation, RecordingChannel, base_offsets, batch, fetch, produce
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload

@@ -5,14 +5,14 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.runtime.time_slices import run_to_completion
-from ottla.broker.security.quotas import FETCH, MIN_PURGE_SIZE, MUTATIONS, PRODUCE, Buckets
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.dialects.kafka.dialect import KafkaDialect
-from ottla.dialects.session import Peer
+from ottla.server.broker.metadata.alter_client_quotas import QuotaAlteration
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.broker.security.quotas import FETCH, MIN_PURGE_SIZE, MUTATIONS, PRODUCE, Buckets
+from ottla.server.dialects.kafka.dialect import KafkaDialect
+from ottla.server.dialects.session import Peer
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.dialects.kafka.conversation import TOPIC, Conversation, fetch, produce
 from tests.dialects.kafka.handlers.harness import HandlerHarness
@@ -56,7 +56,7 @@ def flood(harness, conversations, key, request):
 
 def test_a_first_quota_set_at_the_limit_of_open_files_is_stored_whole_and_enforced_later(harness):
     failed_import = OSError(errno.EMFILE, "Too many open files")
-    with patch("ottla.dialects.kafka.throttling.Throttling.__init__", side_effect=failed_import):
+    with patch("ottla.server.dialects.kafka.throttling.Throttling.__init__", side_effect=failed_import):
         alteration = QuotaAlteration({"user": None}, [(FETCH, RATE), (PRODUCE, RATE)])
         run_to_completion(harness.broker.administration.alter_client_quotas([alteration]))
     assert harness.broker.image.client_quotas.may_limit(PRODUCE, "alice")

@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.connection import SCRATCH_BYTES
 from ottla.common.protocol.messages.produce import (
@@ -22,8 +21,9 @@ from ottla.common.protocol.messages.produce import (
 )
 from ottla.common.records.builder import BatchBuilder
 from ottla.common.records.compression import Codec
-from ottla.dialects.kafka.admission import Interceptor
 from ottla.errors import CorruptMessage, KafkaStorageError
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.dialects.kafka.admission import Interceptor
 from tests.dialects.kafka.conversation import Conversation
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload

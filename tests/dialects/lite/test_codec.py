@@ -2,16 +2,6 @@
 
 import pytest
 
-from ottla.dialects.lite.codec import (
-    CreateTopic,
-    Fetch,
-    Offsets,
-    Produce,
-    Request,
-    encode_error,
-    encode_values,
-    read_request,
-)
 from ottla.errors import (
     InvalidRequest,
     InvalidTopicException,
@@ -21,6 +11,16 @@ from ottla.errors import (
     UnknownServerError,
     UnknownTopicOrPartition,
     UnsupportedVersion,
+)
+from ottla.server.dialects.lite.codec import (
+    CreateTopic,
+    Fetch,
+    Offsets,
+    Produce,
+    Request,
+    encode_error,
+    encode_values,
+    read_request,
 )
 
 EVENTS = "0006 6576656e7473"

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 import uvloop
 
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.lite import LiteClient
 from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.runtime.time_slices import run_to_completion
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, broker_in_thread, running_broker
 from tests.dialects.lite.harness import KEEP_ALIVE, LISTENERS, SECONDS, connect

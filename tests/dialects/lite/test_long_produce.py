@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.dialects.lite.codec import Produce
-from ottla.dialects.lite.handlers import VALUES_PER_STEP, _append
 from ottla.errors import UnknownTopicOrPartition
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.dialects.lite.codec import Produce
+from ottla.server.dialects.lite.handlers import VALUES_PER_STEP, _append
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.turns import finish
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import uvloop
 
-from ottla.broker.adapters.value_reader import read_values
-from ottla.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.adapters.value_reader import read_values
+from ottla.server.broker.metadata.create_topics import TopicSpec
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.lite.harness import KEEP_ALIVE, SECONDS, connect
 from tests.support.turns import BusyClock

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.soak
 
 SLOW_CONSOLE = """
 from ottla.cli.main import main
-from ottla.console.pages import records
+from ottla.server.console.pages import records
 records.PROGRESS_SECONDS = 0
 main()
 """

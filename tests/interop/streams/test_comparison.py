@@ -6,11 +6,11 @@ from contextlib import ExitStack
 
 import pytest
 
-from ottla.broker.groups.streams.status import StatusCode
 from ottla.common.protocol.messages.delete_groups import DeleteGroupsRequest
 from ottla.common.protocol.messages.streams_group_heartbeat import Endpoint, KeyValue, TaskIds, TaskOffset
 from ottla.common.protocol.schema import Struct
 from ottla.errors import KafkaError
+from ottla.server.broker.groups.streams.status import StatusCode
 from tests.interop.brokers import KafkaBroker, OttlaBroker
 from tests.support.streams import NO_DELAYS, NO_TASKS, Member, describe, prepare, subtopology, topology
 from tests.support.transactions import retrying

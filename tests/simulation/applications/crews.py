@@ -9,13 +9,13 @@ from functools import partial
 from typing import NamedTuple
 from unittest.mock import patch
 
-from ottla.broker.share.given_up import GivenUp
 from ottla.client import DeadLetters, Producer, Retry, ShareConsumer, Skip
 from ottla.client.worker.letters.writer import DeadLetterWriter
 from ottla.common.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from ottla.common.protocol.messages.share_fetch import ShareFetchRequest
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType
+from ottla.server.broker.share.given_up import GivenUp
 from tests.simulation.applications.batches import choose_handler
 from tests.simulation.applications.process import Bug, WorkerApplication
 from tests.simulation.applications.processors import DEAD, BadRecord, letter_of
@@ -89,7 +89,7 @@ class Crew(Queue):
             patch("ottla.client.share.consumer.Producer", partial(Producer, clock=loop)),
             patch.multiple("ottla.client.share.session", **waits),
             patch("ottla.client.worker.queue.end.CHECK_SECONDS", 2),
-            patch("ottla.broker.share.share_partition.MAX_WHOLE_BYTES", 150),
+            patch("ottla.server.broker.share.share_partition.MAX_WHOLE_BYTES", 150),
             patch.object(DeadLetterWriter, "note_unfinished", note_unfinished),
             Promise.patched(),
             patch.object(GivenUp, "note_exhausted", note_exhausted),

@@ -41,7 +41,7 @@ def _back_up_at(name, operation):
         await client.check_records()  # the deferred work has done no harm
         return backup.as_crash(f"a backup from operation {operation} of {name}")
 
-    with patch("ottla.storage.backup.responder.HELD_POLL_SECONDS", 0.5):  # fewer polls make the sweep faster
+    with patch("ottla.server.storage.backup.responder.HELD_POLL_SECONDS", 0.5):  # fewer polls make the sweep faster
         return world.run(scenario)
 
 

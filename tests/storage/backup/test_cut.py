@@ -4,9 +4,9 @@ import pytest
 
 from ottla.errors import KafkaStorageError
 from ottla.model import ZERO_TOPIC_ID
-from ottla.storage.backup.cut import Survey, find_unsettled, growing_files, is_copied_whole
-from ottla.storage.backup.messages import LogCut, LogFiles, SegmentSize
-from ottla.storage.partitions.location import Removal
+from ottla.server.storage.backup.cut import Survey, find_unsettled, growing_files, is_copied_whole
+from ottla.server.storage.backup.messages import LogCut, LogFiles, SegmentSize
+from ottla.server.storage.partitions.location import Removal
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TOPIC_ID, TP
 

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from ottla.broker.transactions import shard
 from ottla.errors import InvalidProducerEpoch, ProducerFenced
+from ottla.server.broker.transactions import shard
 from tests.simulation.audit import Auditor
 from tests.simulation.backups import Backup, restored_disk
 from tests.simulation.scripted import scripted_world, simulated

@@ -5,7 +5,7 @@ import stat
 
 import pytest
 
-from ottla.storage.backup.files import LocalBackupFiles
+from ottla.server.storage.backup.files import LocalBackupFiles
 
 
 @pytest.mark.parametrize(("data", "mode"), [(b"{}", 0o644), (b"", 0o666)], ids=["request", "lock"])

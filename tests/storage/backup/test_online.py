@@ -9,13 +9,13 @@ import pytest
 
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicPartition
-from ottla.storage.backup import files, messages, responder
-from ottla.storage.backup.files import BackupError
-from ottla.storage.backup.manifest import read_manifest
-from ottla.storage.backup.request import HoldRequest
-from ottla.storage.backup.restore import verify
-from ottla.storage.backup.state import RETENTION_FILE, CopyState, check_usable, read_state
-from ottla.storage.logdir.directory import DirectoryError
+from ottla.server.storage.backup import files, messages, responder
+from ottla.server.storage.backup.files import BackupError
+from ottla.server.storage.backup.manifest import read_manifest
+from ottla.server.storage.backup.request import HoldRequest
+from ottla.server.storage.backup.restore import verify
+from ottla.server.storage.backup.state import RETENTION_FILE, CopyState, check_usable, read_state
+from ottla.server.storage.logdir.directory import DirectoryError
 from tests.simulation.backups import BACKUP, Backup, CommandFiles, look_for_requests, new_disk, restore_to
 from tests.simulation.disk import REPORTED_FREE_BYTES
 from tests.simulation.scripted import simulated

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ottla.storage.backup import state
-from ottla.storage.backup.state import CopyState
-from ottla.storage.logdir.directory import DirectoryError
+from ottla.server.storage.backup import state
+from ottla.server.storage.backup.state import CopyState
+from ottla.server.storage.logdir.directory import DirectoryError
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 

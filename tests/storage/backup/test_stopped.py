@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.storage.backup.files import CHUNK_BYTES, LocalBackupFiles
-from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE
-from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER
+from ottla.server.storage.backup.files import CHUNK_BYTES, LocalBackupFiles
+from ottla.server.storage.backup.state import RETENTION_FILE, STATE_FILE
+from ottla.server.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import Ottla
 from tests.support.power_cut import cut_power, read_values

@@ -8,10 +8,10 @@ from fractions import Fraction
 from math import ceil
 
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import ALL_FINISHED
 from ottla.errors import OutOfSpace
 from ottla.model import TopicPartition
-from ottla.storage.log.guard_without_broker import GuardWithoutBroker
+from ottla.server.storage.log.guard_without_broker import GuardWithoutBroker
+from ottla.server.storage_interface import ALL_FINISHED
 from tests.support.batches import writable_batch
 
 HOUR_MS = 3_600_000

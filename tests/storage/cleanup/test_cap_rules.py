@@ -6,16 +6,16 @@ import pytest
 
 from ottla.common.config.log_config import LogConfig
 from ottla.common.config.size_cap import MIN_SEGMENT_BYTES, CapSettings, may_delete_early
-from ottla.engine import ALL_FINISHED
 from ottla.model import SHARE_GROUP_STATE_TOPIC, TopicPartition
-from ottla.storage.cleanup.cap_rules import (
+from ottla.server.storage.cleanup.cap_rules import (
     Holder,
     LogFacts,
     choose_rolls,
     decide,
     deletable_end,
 )
-from ottla.storage.cleanup.retention import SegmentInfo
+from ottla.server.storage.cleanup.retention import SegmentInfo
+from ottla.server.storage_interface import ALL_FINISHED
 
 A, B, C = (TopicPartition(name, 0) for name in "abc")
 NOW_MS = 1000

@@ -14,7 +14,7 @@ from ottla.common.config.log_config import LogConfig
 from ottla.common.config.size_cap import POLICY_SETTING, SINGLE_CAP
 from ottla.errors import OutOfSpace
 from ottla.model import TopicId
-from ottla.storage.log.guard_without_broker import GuardWithoutBroker
+from ottla.server.storage.log.guard_without_broker import GuardWithoutBroker
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch

@@ -22,15 +22,15 @@ from ottla.common.records.builder import BatchBuilder
 from ottla.common.records.compression import Codec
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.common.records.legacy import split_any
-from ottla.engine import LogOffsets, ReadLimit
 from ottla.model import AppendOrigin, TopicPartition
-from ottla.storage import worker
-from ottla.storage.cleanup import cleaner
-from ottla.storage.cleanup.compaction import READ_BYTES
-from ottla.storage.cleanup.offset_map import OffsetMap
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.logdir.directory import LocalLogDirectory
+from ottla.server.storage import worker
+from ottla.server.storage.cleanup import cleaner
+from ottla.server.storage.cleanup.compaction import READ_BYTES
+from ottla.server.storage.cleanup.offset_map import OffsetMap
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.partition_log import PartitionLog
+from ottla.server.storage.logdir.directory import LocalLogDirectory
+from ottla.server.storage_interface import LogOffsets, ReadLimit
 from ottla.testing.faults.disk import ScratchDisk
 from tests.storage.disks import FaultyDisk, SimulatedPartition
 from tests.storage.harness import (
@@ -616,7 +616,7 @@ def test_undeletable_output_does_not_hold_back_a_checkpoint(monkeypatch):
         raise OSError(errno.EIO, "Input/output error")
 
     log = with_failing_checkpoint()
-    monkeypatch.setattr("ottla.storage.cleanup.cleaner.abort_swap", fail)
+    monkeypatch.setattr("ottla.server.storage.cleanup.cleaner.abort_swap", fail)
     log.faults.fails = lambda _, path: CLEAN_OFFSETS in path or ".cleaned" in path
     for _ in range(3):
         log.append(b"value" * 10, key=b"k")

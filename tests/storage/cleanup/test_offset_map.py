@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from ottla.storage.cleanup.offset_map import ENTRY_BYTES, OffsetMap
+from ottla.server.storage.cleanup.offset_map import ENTRY_BYTES, OffsetMap
 from tests.support.memory import allocated_by
 
 

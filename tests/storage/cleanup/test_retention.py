@@ -3,8 +3,8 @@
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.storage.cleanup.retention import Expired, RetentionTarget, SegmentInfo, find_expired, scan_segments
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.storage.cleanup.retention import Expired, RetentionTarget, SegmentInfo, find_expired, scan_segments
+from ottla.server.storage.fs.files import LocalFileSystem
 from tests.storage.harness import TP, make_batch, open_log
 
 NOW_MS = 1_000_000

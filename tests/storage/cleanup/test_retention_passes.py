@@ -160,7 +160,7 @@ def test_a_segment_without_a_usable_timestamp_is_young_again_after_an_append(log
 
 
 def test_a_long_run_of_expired_segments_is_removed_in_steps(logs, tmp_path, monkeypatch):
-    monkeypatch.setattr("ottla.storage.cleanup.retention._SEGMENTS_PER_STEP", 2)
+    monkeypatch.setattr("ottla.server.storage.cleanup.retention._SEGMENTS_PER_STEP", 2)
     harness = logs(HOURLY, *[START_WALL_MS - 2 * HOUR_MS] * 5, START_WALL_MS)
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == [5]

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.storage.cleanup import size_cap as module
+from ottla.server.storage.cleanup import size_cap as module
 from tests.simulation.audit import EARLIEST
 from tests.simulation.scripted import simulated
 from tests.simulation.size_cap import segment_sizes, set_cap, size_cap, total_bytes

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.file_names import FLUSH_FAILED_MARKER
+from ottla.server.storage.fs.file_names import FLUSH_FAILED_MARKER
 from tests.simulation.loop import DAY
 from tests.simulation.scripted import simulated
 

@@ -6,10 +6,10 @@ from random import Random
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.file_names import FLUSH_FAILED_MARKER
-from ottla.storage.manager import LogManager
+from ottla.server.storage.fs.file_names import FLUSH_FAILED_MARKER
+from ottla.server.storage.manager import LogManager
+from ottla.server.storage_interface import ReadLimit
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, TP, ManualOffload, make_batch, start_manager, take_bytes

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import ReadLimit, Ticket
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES, flush_concurrency
+from ottla.server.storage.flush.flusher import MAX_CONCURRENT_FLUSHES, flush_concurrency
+from ottla.server.storage_interface import ReadLimit, Ticket
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.memory import MemoryFileSystem

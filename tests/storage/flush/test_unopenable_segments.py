@@ -5,7 +5,7 @@ import errno
 import pytest
 
 from ottla.errors import KafkaStorageError
-from ottla.storage.logdir.directory import CLEAN_SHUTDOWN
+from ottla.server.storage.logdir.directory import CLEAN_SHUTDOWN
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TP, make_batch
 

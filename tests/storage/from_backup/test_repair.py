@@ -5,13 +5,13 @@ from random import Random
 
 import pytest
 
-from ottla.storage import inventory_stamp
-from ottla.storage.backup.files import BackupError
-from ottla.storage.from_backup.repair import Backup, RepairFromBackup
-from ottla.storage.log.inventory import read_inventory, remove_inventory, segment_path, write_inventory
-from ottla.storage.logdir.checkpoint_files import format_partition_metadata, write_offsets
-from ottla.storage.tools.survey import Survey
-from ottla.storage.tools.verify import Verifier
+from ottla.server.storage import inventory_stamp
+from ottla.server.storage.backup.files import BackupError
+from ottla.server.storage.from_backup.repair import Backup, RepairFromBackup
+from ottla.server.storage.log.inventory import read_inventory, remove_inventory, segment_path, write_inventory
+from ottla.server.storage.logdir.checkpoint_files import format_partition_metadata, write_offsets
+from ottla.server.storage.tools.survey import Survey
+from ottla.server.storage.tools.verify import Verifier
 from ottla.testing.faults import PowerCut
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk, SimulatedPartition

@@ -3,12 +3,12 @@
 import pytest
 
 from ottla.common.records.jafka import build_set
-from ottla.storage.from_backup.mends import Preview, write_mend
-from ottla.storage.from_backup.other_files import plan_jafka_segments
-from ottla.storage.from_backup.segments import KnownLog, SegmentPlanner
-from ottla.storage.log.inventory import ListedSegment, Loss, segment_path
-from ottla.storage.log.leader_epochs import LeaderEpochs
-from ottla.storage.log.scan import NO_FOLLOWING
+from ottla.server.storage.from_backup.mends import Preview, write_mend
+from ottla.server.storage.from_backup.other_files import plan_jafka_segments
+from ottla.server.storage.from_backup.segments import KnownLog, SegmentPlanner
+from ottla.server.storage.log.inventory import ListedSegment, Loss, segment_path
+from ottla.server.storage.log.leader_epochs import LeaderEpochs
+from ottla.server.storage.log.scan import NO_FOLLOWING
 from ottla.testing.clock import ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.support.batches import batch

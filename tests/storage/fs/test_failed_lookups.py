@@ -8,17 +8,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.file_names import CLEANED_SUFFIX
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.journal.layout import FILE_NAME as JOURNAL
-from ottla.storage.log.segment import Segment
-from ottla.storage.log.txn_index import TransactionIndex
-from ottla.storage.logdir.directory import DirectoryError
-from ottla.storage.remote.compaction import adopt_cleaned
+from ottla.server.cluster.data.cache_directory import CacheDirectory
+from ottla.server.storage.fs.file_cache import OpenFiles
+from ottla.server.storage.fs.file_names import CLEANED_SUFFIX
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.journal.layout import FILE_NAME as JOURNAL
+from ottla.server.storage.log.segment import Segment
+from ottla.server.storage.log.txn_index import TransactionIndex
+from ottla.server.storage.logdir.directory import DirectoryError
+from ottla.server.storage.remote.compaction import adopt_cleaned
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TOPIC_ID, TP, ManualOffload, start_manager

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.storage.fs.file_cache import OpenFiles, SegmentFile
+from ottla.server.storage.fs.files import LocalFileSystem
 from tests.storage.disks import FaultyDisk
 
 FILES = LocalFileSystem()

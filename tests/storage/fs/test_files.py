@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.storage.fs import links
-from ottla.storage.fs.files import File, LocalFileSystem
+from ottla.server.storage.fs import links
+from ottla.server.storage.fs.files import File, LocalFileSystem
 
 FILES = LocalFileSystem()
 
@@ -100,7 +100,7 @@ def test_lock_is_exclusive_until_released(tmp_path: Path) -> None:
 def test_lock_ends_with_its_process(tmp_path: Path) -> None:
     path = str(tmp_path / ".lock")
     program = (
-        "import sys; from ottla.storage.fs.files import LocalFileSystem; "
+        "import sys; from ottla.server.storage.fs.files import LocalFileSystem; "
         "sys.exit(LocalFileSystem().lock(sys.argv[1]) is None)"
     )
     assert subprocess.run([sys.executable, "-c", program, path], check=False).returncode == 0

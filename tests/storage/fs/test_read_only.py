@@ -9,8 +9,8 @@ from random import Random
 
 import pytest
 
-from ottla.storage.fs.files import FileSystem, LocalFileSystem
-from ottla.storage.fs.read_only import OverlayFileSystem, ReadOnlyFiles
+from ottla.server.storage.fs.files import FileSystem, LocalFileSystem
+from ottla.server.storage.fs.read_only import OverlayFileSystem, ReadOnlyFiles
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 

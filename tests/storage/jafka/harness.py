@@ -6,11 +6,11 @@ import zlib
 from pathlib import Path
 
 from ottla.common.config.log_config import LogConfig
-from ottla.storage.jafka.log import JafkaLogSettings
-from ottla.storage.jafka.mirror import JafkaMirror
-from ottla.storage.jafka.topic_log import JafkaTopicLog
-from ottla.storage.log.context import LogContext
-from ottla.storage.log.crash import Shutdown
+from ottla.server.storage.jafka.log import JafkaLogSettings
+from ottla.server.storage.jafka.mirror import JafkaMirror
+from ottla.server.storage.jafka.topic_log import JafkaTopicLog
+from ottla.server.storage.log.context import LogContext
+from ottla.server.storage.log.crash import Shutdown
 from tests.storage.harness import TP, make_host
 
 EVERY_MESSAGE = JafkaLogSettings(flush_messages=1)

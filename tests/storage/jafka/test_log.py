@@ -7,10 +7,10 @@ from traceback import walk_tb
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import ALL_FINISHED
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
-from ottla.storage.jafka.index import ENTRY_BYTES
-from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
+from ottla.server.storage.jafka.index import ENTRY_BYTES
+from ottla.server.storage.jafka.log import JafkaLog, JafkaLogSettings
+from ottla.server.storage_interface import ALL_FINISHED
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk, fail_in_turn

@@ -8,7 +8,6 @@ import pytest
 
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.reading import decode
-from ottla.engine import LogOffsets, ReadLimit, Ticket
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import (
     EARLIEST_TIMESTAMP,
@@ -19,7 +18,8 @@ from ottla.model import (
     NO_TIMESTAMP_MS,
     TopicPartition,
 )
-from ottla.storage.manager import LogManager
+from ottla.server.storage.manager import LogManager
+from ottla.server.storage_interface import LogOffsets, ReadLimit, Ticket
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import (

@@ -11,12 +11,12 @@ from ottla.common.config.log_config import LogConfig
 from ottla.common.records.builder import BatchBuilder
 from ottla.common.records.compression import Codec
 from ottla.common.records.reading import decode
-from ottla.engine import ALL_FINISHED, LogOffsets, ReadLimit
 from ottla.errors import CorruptMessage, KafkaStorageError, OffsetOutOfRange, UnsupportedForMessageFormat
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS
-from ottla.storage.jafka import index
-from ottla.storage.jafka.log import JafkaLogSettings
-from ottla.storage.jafka.topic_log import ENTRY_EVERY_BYTES, READ_BYTES, JafkaTopicLog
+from ottla.server.storage.jafka import index
+from ottla.server.storage.jafka.log import JafkaLogSettings
+from ottla.server.storage.jafka.topic_log import ENTRY_EVERY_BYTES, READ_BYTES, JafkaTopicLog
+from ottla.server.storage_interface import ALL_FINISHED, LogOffsets, ReadLimit
 from ottla.testing.clock import ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk

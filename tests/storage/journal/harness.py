@@ -7,7 +7,7 @@ from random import Random
 
 from ottla.common.config.log_config import LogConfig
 from ottla.model import TopicPartition
-from ottla.storage.logdir.quorum_state import QuorumState, write_quorum_state
+from ottla.server.storage.logdir.quorum_state import QuorumState, write_quorum_state
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk

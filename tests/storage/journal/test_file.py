@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from ottla.storage.journal.file import JournalFile
+from ottla.server.storage.journal.file import JournalFile
 from tests.storage.disks import FaultyDisk
 
 

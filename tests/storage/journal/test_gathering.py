@@ -1,6 +1,6 @@
 """A frame waits for the requests that one producer has in flight."""
 
-from ottla.storage.journal.gathering import MAX_PAUSE_FRAMES, MAX_WINDOW, Gathering
+from ottla.server.storage.journal.gathering import MAX_PAUSE_FRAMES, MAX_WINDOW, Gathering
 from tests.storage.journal.harness import JOURNAL, A, B, journaling
 
 

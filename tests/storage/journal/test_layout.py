@@ -1,6 +1,6 @@
 """Version 1 of the journal, which every later release must replay."""
 
-from ottla.storage.journal.layout import decode_entries, decode_key, read_frames, read_header
+from ottla.server.storage.journal.layout import decode_entries, decode_key, read_frames, read_header
 from ottla.testing.clock import ManualClock
 from ottla.testing.memory import MemoryFileSystem
 

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from ottla.storage.journal.replay import replay_journal
-from ottla.storage.log.corruption import CorruptLog
-from ottla.storage.logdir.directory import DirectoryError, LocalLogDirectory
+from ottla.server.storage.journal.replay import replay_journal
+from ottla.server.storage.log.corruption import CorruptLog
+from ottla.server.storage.logdir.directory import DirectoryError, LocalLogDirectory
 from ottla.testing.faults import PowerCut
 from tests.storage.journal.harness import (
     JOURNAL,
@@ -151,7 +151,7 @@ def test_a_volume_sync_does_not_count_for_a_linked_partition(crashed, monkeypatc
                 disk.sync_file(segment(partition))
         return True
 
-    monkeypatch.setattr("ottla.storage.journal.replay._MANY_SEGMENTS", 1)
+    monkeypatch.setattr("ottla.server.storage.journal.replay._MANY_SEGMENTS", 1)
     monkeypatch.setattr(type(disk), "volume_id", lambda _, path: int(f"/{A}" in path))
     monkeypatch.setattr(type(disk), "sync_volume", sync_volume)
     directory = LocalLogDirectory(disk, "/data")

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from ottla.storage.journal.file import partition_paths
-from ottla.storage.journal.replay import replay_journal
-from ottla.storage.logdir.checkpoint_files import read_topic_id
-from ottla.storage.logdir.directory import LocalLogDirectory
+from ottla.server.storage.journal.file import partition_paths
+from ottla.server.storage.journal.replay import replay_journal
+from ottla.server.storage.logdir.checkpoint_files import read_topic_id
+from ottla.server.storage.logdir.directory import LocalLogDirectory
 from ottla.testing.faults import PowerCut
 from tests.storage.harness import trim
 from tests.storage.journal.harness import JOURNAL, A, Storage, elect, flip, lose_last_records, segment, set_aside

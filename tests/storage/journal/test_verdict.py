@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from ottla.storage.journal.verdict import Age, EntryFacts, Found, Topic, judge_entry
+from ottla.server.storage.journal.verdict import Age, EntryFacts, Found, Topic, judge_entry
 from tests.support.decision_tables import look_up
 
 ALL_FACTS = [EntryFacts(*values) for values in product(Age, Found, Topic, *[(False, True)] * 3)]

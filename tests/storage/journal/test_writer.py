@@ -3,9 +3,9 @@
 import pytest
 
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES
-from ottla.storage.journal import writer
-from ottla.storage.journal.writer import MAX_ENTRY_BYTES
+from ottla.server.storage.flush.flusher import MAX_CONCURRENT_FLUSHES
+from ottla.server.storage.journal import writer
+from ottla.server.storage.journal.writer import MAX_ENTRY_BYTES
 from ottla.testing.clock import ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.journal.harness import JOURNAL, JOURNAL_BYTES, PARTITIONS, A, B, Storage, journaling, segment

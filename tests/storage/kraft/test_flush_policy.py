@@ -1,6 +1,6 @@
 """The metadata log is synced under any flush policy, except by test brokers."""
 
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.storage.fs.files import LocalFileSystem
 from ottla.testing.faults.disk import ScratchDisk
 from tests.simulation.scripted import simulated
 

@@ -13,27 +13,27 @@ import pytest
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import split_batches
 from ottla.common.records.control import ControlType
-from ottla.engine import Shard, StateRecord, Ticket
 from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_TOPIC, TopicPartition
-from ottla.storage.fs.files import FileSystem, LocalFileSystem
-from ottla.storage.kraft.log import (
+from ottla.server.storage.fs.files import FileSystem, LocalFileSystem
+from ottla.server.storage.kraft.log import (
     METADATA_SHARD,
     RESERVE_BYTES,
     MetadataLog,
     find_metadata_directory,
     metadata_log_config,
 )
-from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint
-from ottla.storage.kraft.snapshots import (
+from ottla.server.storage.kraft.recovery_point import MetadataRecoveryPoint
+from ottla.server.storage.kraft.snapshots import (
     ControlBodies,
     SnapshotId,
     control_types,
     parse_snapshot_name,
 )
-from ottla.storage.logdir.directory import DirectoryError, MetaProperties
-from ottla.storage.logdir.quorum_state import CorruptQuorumState
-from ottla.storage.manager import LogManager
+from ottla.server.storage.logdir.directory import DirectoryError, MetaProperties
+from ottla.server.storage.logdir.quorum_state import CorruptQuorumState
+from ottla.server.storage.manager import LogManager
+from ottla.server.storage_interface import Shard, StateRecord, Ticket
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem

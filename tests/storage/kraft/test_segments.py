@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.kraft.segments import Corruption, MetadataSegments, ValidPrefix
-from ottla.storage.log.index import OffsetIndex
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.kraft.segments import Corruption, MetadataSegments, ValidPrefix
+from ottla.server.storage.log.index import OffsetIndex
 from tests.storage.disks import FaultyDisk
 from tests.support.batches import writable_batch
 

@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from ottla.storage.log.crash import CrashDamage, LastRun, Remains, Shutdown, TailFacts, TailVerdict, judge_tail
+from ottla.server.storage.log.crash import CrashDamage, LastRun, Remains, Shutdown, TailFacts, TailVerdict, judge_tail
 from tests.support.decision_tables import look_up
 
 BOOLEANS = (False, True)

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.storage.fs.files import LocalFileSystem
 from ottla.testing.memory import MemoryFile
 from tests.storage.journal.harness import A, journaling, segment
 

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
 from tests.storage.harness import golden_lines
 from tests.support.memory import allocated_by
 

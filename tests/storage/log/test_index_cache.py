@@ -7,10 +7,10 @@ import pytest
 
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import RecordBatch
-from ottla.engine import ReadLimit
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log import index_cache
-from ottla.storage.log.timestamp_search import offset_for_timestamp
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log import index_cache
+from ottla.server.storage.log.timestamp_search import offset_for_timestamp
+from ottla.server.storage_interface import ReadLimit
 from tests.storage.harness import CLEAN, UNCLEAN, make_batch, make_host, open_log, take_bytes
 
 CONFIG = LogConfig(index_interval_bytes=0)

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.leader_epochs import LeaderEpochs
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.leader_epochs import LeaderEpochs
 from tests.storage.harness import golden_lines
 
 FILES = LocalFileSystem()

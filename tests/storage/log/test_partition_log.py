@@ -9,14 +9,14 @@ from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import HEADER_BYTES, RecordBatch
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.common.records.validation import ValidatedBatch
-from ottla.engine import LogOffsets, ReadLimit
 from ottla.errors import KafkaStorageError, OffsetOutOfRange, RecordListTooLarge
 from ottla.model import AppendOrigin
-from ottla.storage.fs.file_cache import SegmentSpan
-from ottla.storage.fs.files import LocalFile, LocalFileSystem
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.producer_state import encode_snapshot
-from ottla.storage.log.segment import SPAN_FROM_BYTES
+from ottla.server.storage.fs.file_cache import SegmentSpan
+from ottla.server.storage.fs.files import LocalFile, LocalFileSystem
+from ottla.server.storage.log.partition_log import PartitionLog
+from ottla.server.storage.log.producer_state import encode_snapshot
+from ottla.server.storage.log.segment import SPAN_FROM_BYTES
+from ottla.server.storage_interface import LogOffsets, ReadLimit
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.storage.disks import FaultyDisk
 from tests.storage.harness import CLEAN, UNCLEAN, make_batch, make_host, open_log, take_bytes

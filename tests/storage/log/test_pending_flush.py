@@ -3,10 +3,10 @@
 from pathlib import Path
 
 from ottla.common.config.log_config import LogConfig
-from ottla.storage.flush.flusher import FlushWork
-from ottla.storage.fs.rename_lock import RenameLock
-from ottla.storage.log.leader_epochs import LeaderEpochs
-from ottla.storage.log.pending_flush import PendingFlush
+from ottla.server.storage.flush.flusher import FlushWork
+from ottla.server.storage.fs.rename_lock import RenameLock
+from ottla.server.storage.log.leader_epochs import LeaderEpochs
+from ottla.server.storage.log.pending_flush import PendingFlush
 from ottla.testing.faults.disk import ScratchDisk
 from tests.storage.disks import FaultyDisk
 from tests.storage.harness import make_batch, make_host, open_log

@@ -9,9 +9,9 @@ from ottla.common.records.control import ControlType, EndTransactionMarker
 from ottla.common.records.validation import ProduceRules, validate_produced
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import AppendOrigin
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.producer_state import (
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.partition_log import PartitionLog
+from ottla.server.storage.log.producer_state import (
     BatchMetadata,
     CorruptSnapshot,
     ProducerStates,

@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import ReadLimit
 from ottla.errors import OffsetOutOfRange
 from ottla.model import MAX_TIMESTAMP
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import Segment
-from ottla.storage.log.timestamp_search import offset_for_timestamp
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.partition_log import PartitionLog
+from ottla.server.storage.log.segment import Segment
+from ottla.server.storage.log.timestamp_search import offset_for_timestamp
+from ottla.server.storage_interface import ReadLimit
 from tests.storage.harness import UNCLEAN, golden_lines, make_batch, open_log, take_bytes
 
 FILES = LocalFileSystem()

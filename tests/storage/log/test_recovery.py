@@ -7,13 +7,13 @@ import pytest
 
 from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.leader_epochs import LeaderEpochs
-from ottla.storage.log.loading import LoadPoint
-from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.replay import recover_segment
-from ottla.storage.log.segment import Segment
+from ottla.server.storage.fs.file_cache import OpenFiles
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.leader_epochs import LeaderEpochs
+from ottla.server.storage.log.loading import LoadPoint
+from ottla.server.storage.log.producer_state import ProducerStates
+from ottla.server.storage.log.replay import recover_segment
+from ottla.server.storage.log.segment import Segment
 from tests.storage.disks import FaultyDisk
 from tests.storage.harness import A_DAY_MS, CLEAN, UNCLEAN, golden_lines, make_batch, make_host, open_log
 from tests.storage.producers import describe_producers

@@ -4,11 +4,11 @@ import pytest
 
 from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.crash import LastRun, Shutdown
-from ottla.storage.log.loading import LoadPoint
-from ottla.storage.log.recovery import bytes_to_validate
-from ottla.storage.log.resume_points import INTERVAL_BYTES
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.crash import LastRun, Shutdown
+from ottla.server.storage.log.loading import LoadPoint
+from ottla.server.storage.log.recovery import bytes_to_validate
+from ottla.server.storage.log.resume_points import INTERVAL_BYTES
 from tests.storage.harness import CLEAN, UNCLEAN, make_batch, make_host, open_log
 
 BATCH_BYTES = len(make_batch())

@@ -5,8 +5,8 @@ from copy import deepcopy
 import pytest
 
 from ottla.model import ProducerIdentity, TxnMarker
-from ottla.storage.log.producer_state import encode_retained, encode_snapshot
-from ottla.storage.log.resume_points import INTERVAL_BYTES
+from ottla.server.storage.log.producer_state import encode_retained, encode_snapshot
+from ottla.server.storage.log.resume_points import INTERVAL_BYTES
 from tests.storage.journal.harness import A, Storage, flip, segment
 
 POINTS = f"/data/{A}/resume-points"

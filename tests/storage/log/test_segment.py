@@ -10,12 +10,12 @@ import pytest
 
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.legacy import split_any
-from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.segment import Segment
-from ottla.storage.log.timestamp_search import find_timestamp
+from ottla.server.storage.fs.file_cache import OpenFiles
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.segment import Segment
+from ottla.server.storage.log.timestamp_search import find_timestamp
+from ottla.server.storage_interface import ReadLimit
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TP, golden_lines, make_batch, open_log
 

@@ -3,10 +3,10 @@
 from pathlib import Path
 
 from ottla.common.config.log_config import LogConfig
-from ottla.storage.log.index_cache import IndexCache
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment_list import SegmentList
-from ottla.storage.log.txn_index import AbortedTxn
+from ottla.server.storage.log.index_cache import IndexCache
+from ottla.server.storage.log.partition_log import PartitionLog
+from ottla.server.storage.log.segment_list import SegmentList
+from ottla.server.storage.log.txn_index import AbortedTxn
 from tests.storage.harness import make_batch, open_log
 
 

@@ -8,13 +8,13 @@ import pytest
 
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.compression import Codec
-from ottla.engine import Pending
 from ottla.model import MAX_TIMESTAMP
-from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log import timestamp_search
-from ottla.storage.log.segment import Segment
-from ottla.storage.log.timestamp_search import SearchPaused, _offset_before, find_max_timestamp, find_timestamp
+from ottla.server.storage.fs.file_cache import OpenFiles
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log import timestamp_search
+from ottla.server.storage.log.segment import Segment
+from ottla.server.storage.log.timestamp_search import SearchPaused, _offset_before, find_max_timestamp, find_timestamp
+from ottla.server.storage_interface import Pending
 from ottla.testing.clock import START_WALL_MS
 from tests.storage.harness import TOPIC_ID, TP, ManualOffload, make_batch, start_manager, trim
 from tests.support.batches import batch

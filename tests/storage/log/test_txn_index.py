@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.index import CorruptIndex
-from ottla.storage.log.txn_index import AbortedTxn, TransactionIndex
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.log.index import CorruptIndex
+from ottla.server.storage.log.txn_index import AbortedTxn, TransactionIndex
 from tests.storage.harness import golden_lines
 
 FILES = LocalFileSystem()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from ottla.common.config.log_config import LogConfig
 from ottla.model import TopicPartition
-from ottla.storage.manager import LogManager
+from ottla.server.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from ottla.model import TopicId, TopicPartition, format_uuid, parse_uuid
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.logdir.checkpoint_files import (
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.logdir.checkpoint_files import (
     CorruptCheckpoint,
     format_offsets,
     format_partition_metadata,

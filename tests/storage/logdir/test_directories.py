@@ -9,9 +9,9 @@ import pytest
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import RecordBatch, split_batches
-from ottla.engine import ReadLimit
 from ottla.model import TopicPartition
-from ottla.storage.manager import LogManager
+from ottla.server.storage.manager import LogManager
+from ottla.server.storage_interface import ReadLimit
 from ottla.testing.clock import ManualClock
 from tests.storage.harness import GOLDEN, make_manager, take_bytes
 from tests.storage.logdir.golden import (

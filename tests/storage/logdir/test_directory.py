@@ -7,8 +7,8 @@ from threading import Event
 import pytest
 
 from ottla.model import TopicPartition, parse_uuid
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.logdir.directory import (
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.logdir.directory import (
     DirectoryError,
     LocalLogDirectory,
     MetaProperties,

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.logdir.quorum_state import (
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.logdir.quorum_state import (
     CorruptQuorumState,
     QuorumState,
     format_quorum_state,

@@ -3,13 +3,13 @@
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import Pending
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.background_tasks import BackgroundTasks
-from ottla.storage.logdir.checkpoint_files import LOG_START_OFFSETS
-from ottla.storage.logdir.checkpointer import Checkpoint, Checkpointer
-from ottla.storage.logdir.directory import LocalLogDirectory
+from ottla.server.storage.background_tasks import BackgroundTasks
+from ottla.server.storage.logdir.checkpoint_files import LOG_START_OFFSETS
+from ottla.server.storage.logdir.checkpointer import Checkpoint, Checkpointer
+from ottla.server.storage.logdir.directory import LocalLogDirectory
+from ottla.server.storage_interface import Pending
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TP, make_host
 

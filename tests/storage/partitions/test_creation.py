@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.engine import LogOffsets, ReadLimit, Shard, StateRecord
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.storage.partitions.creation import MAX_INLINE_CREATIONS, SLICE_SECONDS
-from ottla.storage.state_store import LocalStateStore
+from ottla.server.storage.partitions.creation import MAX_INLINE_CREATIONS, SLICE_SECONDS
+from ottla.server.storage.state_store import LocalStateStore
+from ottla.server.storage_interface import LogOffsets, ReadLimit, Shard, StateRecord
 from tests.storage.disks import FaultyDisk
 from tests.storage.harness import (
     TOPIC_ID,

@@ -10,7 +10,6 @@ import pytest
 
 from ottla.common.config.log_config import LogConfig
 from ottla.common.health.health import ProblemKind
-from ottla.engine import ReadLimit, Ticket
 from ottla.errors import (
     InvalidReplicaAssignment,
     InvalidTopicException,
@@ -19,12 +18,13 @@ from ottla.errors import (
     OutOfOrderSequenceNumber,
 )
 from ottla.model import TopicId, TopicPartition, format_uuid
-from ottla.storage.fs.file_names import MOVED_MARKER, PARTITION_METADATA
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.partitions.future_log import FutureLog
-from ottla.storage.partitions.moves import RATE, RESTART_SECONDS
-from ottla.storage.partitions.registry import PartitionRegistry
-from ottla.storage.tools.repair import repair_partition
+from ottla.server.storage.fs.file_names import MOVED_MARKER, PARTITION_METADATA
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.partitions.future_log import FutureLog
+from ottla.server.storage.partitions.moves import RATE, RESTART_SECONDS
+from ottla.server.storage.partitions.registry import PartitionRegistry
+from ottla.server.storage.tools.repair import repair_partition
+from ottla.server.storage_interface import ReadLimit, Ticket
 from tests.storage.disks import FaultyDisk, SimulatedPartition
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes, trim
 

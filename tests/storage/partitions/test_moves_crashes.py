@@ -9,8 +9,8 @@ import pytest
 
 from ottla.common.clock import Timers
 from ottla.common.config.broker_config import BrokerConfig
-from ottla.storage.logdir.directory import DirectoryError
-from ottla.storage.manager import LogManager
+from ottla.server.storage.logdir.directory import DirectoryError
+from ottla.server.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem

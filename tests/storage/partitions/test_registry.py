@@ -9,12 +9,12 @@ from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, LogDirNotFound, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, format_partition_metadata
-from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DELETE_SUFFIX, STRAY_SUFFIX, LocalLogDirectory
-from ottla.storage.losses import review_losses
-from ottla.storage.partitions.registry import PartitionRegistry
-from ottla.storage.tools.survey import Survey
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.logdir.checkpoint_files import RECOVERY_POINTS, format_partition_metadata
+from ottla.server.storage.logdir.directory import CLEAN_SHUTDOWN, DELETE_SUFFIX, STRAY_SUFFIX, LocalLogDirectory
+from ottla.server.storage.losses import review_losses
+from ottla.server.storage.partitions.registry import PartitionRegistry
+from ottla.server.storage.tools.survey import Survey
 from tests.storage.harness import make_host
 from tests.support.batches import writable_batch
 

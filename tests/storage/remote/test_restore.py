@@ -3,8 +3,8 @@
 import pytest
 
 from ottla.common.config.log_config import LogConfig
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.remote import CorruptStoredLog, StoredLog, TailSegment, cache_context, restore_log
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.remote import CorruptStoredLog, StoredLog, TailSegment, cache_context, restore_log
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.storage.harness import A_DAY_MS, TP, ManualOffload
 from tests.support.batches import writable_batch

@@ -10,8 +10,8 @@ from confluent_kafka import Producer
 from ottla.cli.registry import cli
 from ottla.client import sync
 from ottla.common.records.batch import split_batches
-from ottla.storage.backup.manifest import read_manifest, write_manifest
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.server.storage.backup.manifest import read_manifest, write_manifest
+from ottla.server.storage.fs.files import LocalFileSystem
 from tests.support.batches import batch
 from tests.support.process import command, refused, started
 

@@ -8,10 +8,10 @@ import pytest
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.common.records.jafka import build_set
-from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.tools.dump import NothingToShow, dump_file, plain_record
-from ottla.storage.tools.inspection import describe_directory, partition_directories
-from ottla.storage.tools.repair import repair_partition
+from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.tools.dump import NothingToShow, dump_file, plain_record
+from ottla.server.storage.tools.inspection import describe_directory, partition_directories
+from ottla.server.storage.tools.repair import repair_partition
 from tests.storage.disks import wrong_files
 from tests.storage.harness import GOLDEN, TOPIC_ID, TP, make_batch, start_manager
 

@@ -22,19 +22,19 @@ from ottla.cli.common.output import (
 )
 from ottla.cli.common.progress import transfer_progress
 lazy from ottla.cli.serve.settings.files import Files
-lazy from ottla.cluster.data.orphans import REPRIEVE
-lazy from ottla.cluster.database.failover import find_missing_standby
-lazy from ottla.cluster.tools import recovery, removal, store_move
-lazy from ottla.cluster.tools.check import check_cluster
-lazy from ottla.cluster.tools.exporter import export_cluster
-lazy from ottla.cluster.tools.health import read_health
-lazy from ottla.cluster.tools.importer import import_cluster
-lazy from ottla.cluster.tools.migration import Migrated
-lazy from ottla.cluster.tools.salvage import Loss
-lazy from ottla.cluster.tools.store_move import Moved
 lazy from ottla.common.config.broker_config import BrokerConfig
-lazy from ottla.engines.stopped_broker import open_stopped_broker
-lazy from ottla.storage.logdir.directory import META_PROPERTIES
+lazy from ottla.server.cluster.data.orphans import REPRIEVE
+lazy from ottla.server.cluster.database.failover import find_missing_standby
+lazy from ottla.server.cluster.tools import recovery, removal, store_move
+lazy from ottla.server.cluster.tools.check import check_cluster
+lazy from ottla.server.cluster.tools.exporter import export_cluster
+lazy from ottla.server.cluster.tools.health import read_health
+lazy from ottla.server.cluster.tools.importer import import_cluster
+lazy from ottla.server.cluster.tools.migration import Migrated
+lazy from ottla.server.cluster.tools.salvage import Loss
+lazy from ottla.server.cluster.tools.store_move import Moved
+lazy from ottla.server.engines.stopped_broker import open_stopped_broker
+lazy from ottla.server.storage.logdir.directory import META_PROPERTIES
 
 _SOURCE_SETTINGS: Final = ("metadata.log.dir", "num.recovery.threads.per.data.dir", "producer.id.expiration.ms")
 

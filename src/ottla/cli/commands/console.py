@@ -19,11 +19,11 @@ from ottla.cli.common.output import DONE, Refused, run, warn
 from ottla.client.config.property_rules import CLIENT_CERTIFICATES, LOGINS, REGISTRY_PREFIX
 from ottla.client.security.sasl import SaslPlain
 from ottla.common.schemas.extra import MissingExtra, require_extra
-from ottla.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
-from ottla.web.listening import CannotListen, listen, url_of
-from ottla.web.logins import MECHANISMS
-lazy from ottla.console.app import Console
-lazy from ottla.web.http_server import serve_http
+from ottla.server.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
+from ottla.server.web.listening import CannotListen, listen, url_of
+from ottla.server.web.logins import MECHANISMS
+lazy from ottla.server.console.app import Console
+lazy from ottla.server.web.http_server import serve_http
 
 
 @click.command(
@@ -96,7 +96,7 @@ def console(
             await _serve(settings, listener, context)
         return DONE
 
-    logger, handler = logging.getLogger("ottla.console"), StandardErrorLog()
+    logger, handler = logging.getLogger("ottla.server.console"), StandardErrorLog()
     logger.setLevel(logging.INFO)
     logger.addHandler(handler)
     click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))

@@ -13,8 +13,8 @@ from ottla.common.protocol.internal.framing import RawCoordinatorRecord, RawReco
 from ottla.common.protocol.internal.readable import COORDINATOR_TOPICS, CoordinatorDecoder, to_plain, type_name
 from ottla.common.protocol.primitives import DecodeError
 from ottla.common.records.record import Record
-from ottla.storage.fs.read_only import read_only_filesystem
-from ottla.storage.tools.dump import NothingToShow, RecordReader, Row, dump_file, plain_record
+from ottla.server.storage.fs.read_only import read_only_filesystem
+from ottla.server.storage.tools.dump import NothingToShow, RecordReader, Row, dump_file, plain_record
 
 _SUFFIXES: Final = (".log", ".index", ".timeindex", ".txnindex", ".snapshot", "checkpoint", ".metadata", "quorum-state")
 """Suffixes of the files that can be dumped."""

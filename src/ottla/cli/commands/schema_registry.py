@@ -17,11 +17,11 @@ from ottla.cli.common.output import DONE, Refused, run
 from ottla.client.admin.admin import Admin
 from ottla.common.schemas.extra import MissingExtra, require_extra
 from ottla.errors import KafkaError
-from ottla.web.listening import CannotListen, listen, url_of
-from ottla.web.logins import MECHANISMS, LoginListener
-lazy from ottla.registry.app import CLIENT_DEFAULTS, Registry
-lazy from ottla.registry.errors import ApiError, UnsuitableTopic
-lazy from ottla.registry.storage.kafka_topic import KafkaTopic
+from ottla.server.web.listening import CannotListen, listen, url_of
+from ottla.server.web.logins import MECHANISMS, LoginListener
+lazy from ottla.server.registry.app import CLIENT_DEFAULTS, Registry
+lazy from ottla.server.registry.errors import ApiError, UnsuitableTopic
+lazy from ottla.server.registry.storage.kafka_topic import KafkaTopic
 
 
 @click.command(epilog=examples("ottla registry", "ottla registry --listen 0.0.0.0:8081 --allow-anonymous"))
@@ -86,7 +86,7 @@ def registry(
                 await admin.close()
         return DONE
 
-    logger, handler = logging.getLogger("ottla.registry"), StandardErrorLog()
+    logger, handler = logging.getLogger("ottla.server.registry"), StandardErrorLog()
     logger.addHandler(handler)
     click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
     run(work())

@@ -14,20 +14,20 @@ from ottla.cli.common.output import UNKNOWN, count_text, print_json, print_line,
 from ottla.cli.common.progress import transfer_progress
 from ottla.common.system.file_modes import closed_to_others
 from ottla.errors import KafkaStorageError
-from ottla.storage.backup.files import BackupError
-from ottla.storage.backup.manifest import find_manifest
-from ottla.storage.backup.state import CopyState, check_usable, read_state
-from ottla.storage.fs.files import FileSystem, LocalFileSystem
-from ottla.storage.fs.read_only import read_only_filesystem
-from ottla.storage.logdir.directory import LOCK_FILE, META_PROPERTIES, DirectoryError
-from ottla.storage.tools.dump import Row
-from ottla.storage.tools.finding import Finding
-from ottla.storage.tools.inspection import describe_directory, partition_directories
-from ottla.storage.tools.ownership import give_to_owner, keeping_owner
-lazy from ottla.engines.storage_tools import Repair, take_survey
-lazy from ottla.storage.from_backup.repair import Backup, RepairFromBackup
-lazy from ottla.storage.tools.survey import Survey
-lazy from ottla.storage.tools.verify import Verifier, size_of_segments
+from ottla.server.storage.backup.files import BackupError
+from ottla.server.storage.backup.manifest import find_manifest
+from ottla.server.storage.backup.state import CopyState, check_usable, read_state
+from ottla.server.storage.fs.files import FileSystem, LocalFileSystem
+from ottla.server.storage.fs.read_only import read_only_filesystem
+from ottla.server.storage.logdir.directory import LOCK_FILE, META_PROPERTIES, DirectoryError
+from ottla.server.storage.tools.dump import Row
+from ottla.server.storage.tools.finding import Finding
+from ottla.server.storage.tools.inspection import describe_directory, partition_directories
+from ottla.server.storage.tools.ownership import give_to_owner, keeping_owner
+lazy from ottla.server.engines.storage_tools import Repair, take_survey
+lazy from ottla.server.storage.from_backup.repair import Backup, RepairFromBackup
+lazy from ottla.server.storage.tools.survey import Survey
+lazy from ottla.server.storage.tools.verify import Verifier, size_of_segments
 
 
 @click.group()

@@ -10,18 +10,18 @@ from typing import Any, Final
 import click
 
 from ottla.cli.common.output import FAILED, UNREACHABLE, Refused, run, say_error
-lazy from ottla.broker.metadata.refusal import MetadataRefused
-lazy from ottla.cluster.database.failover import naming_missing_standby
-lazy from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
-lazy from ottla.cluster.errors import ClusterError, ServiceError
-lazy from ottla.cluster.services import Services, open_services
-lazy from ottla.cluster.store_owner import rule_out_former_primary, rule_out_stale_promotion
 lazy from ottla.common.config.broker_config import parse_overrides
 lazy from ottla.common.config.environment import environment_properties
 lazy from ottla.common.config.properties import read_properties
 lazy from ottla.common.config.providers import resolve_placeholders
 lazy from ottla.common.system.extras import install_advice
-lazy from ottla.engines.base import StartError
+lazy from ottla.server.broker.metadata.refusal import MetadataRefused
+lazy from ottla.server.cluster.database.failover import naming_missing_standby
+lazy from ottla.server.cluster.database.stalled_sessions import ending_stalled_sessions
+lazy from ottla.server.cluster.errors import ClusterError, ServiceError
+lazy from ottla.server.cluster.services import Services, open_services
+lazy from ottla.server.cluster.store_owner import rule_out_former_primary, rule_out_stale_promotion
+lazy from ottla.server.engines.base import StartError
 
 DATABASE: Final = "ottla.cluster.database"
 STORE: Final = "ottla.cluster.store"

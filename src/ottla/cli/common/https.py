@@ -9,8 +9,8 @@ import click
 
 from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.output import warn
-from ottla.web.listening import clear_text_warning, is_loopback
-lazy from ottla.web.tls import reloading_context, server_tls
+from ottla.server.web.listening import clear_text_warning, is_loopback
+lazy from ottla.server.web.tls import reloading_context, server_tls
 
 _FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
 

@@ -1,6 +1,6 @@
 """The log formats: text, and JSON with the same fields.
 
-    2026-01-31 12:00:00,000 INFO ottla.dialects.kafka.session: connection ended: reset by peer peer="::1, port 5"
+    2026-01-31 12:00:00,000 INFO ottla.server.dialects.kafka.session: connection ended: reset by peer peer="::1, port 5"
 
 Fields passed as `extra=` follow the message as key=value. Values are quoted and control characters escaped, so that
 untrusted text cannot forge a field or a line.

@@ -10,7 +10,7 @@ lazy from rich.progress import BarColumn, DownloadColumn, MofNCompleteColumn, Ti
 lazy from rich.progress import Progress as Bar
 lazy from rich.progress import Progress as RichProgress
 
-from ottla.storage.byte_progress import Advance, StartProgress
+from ottla.server.storage.byte_progress import Advance, StartProgress
 
 
 class Progress(Protocol):

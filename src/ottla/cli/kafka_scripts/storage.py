@@ -21,7 +21,7 @@ from ottla.common.config.properties import read_properties
 from ottla.common.system.file_modes import closed_to_others
 from ottla.common.system.random_ids import random_uuid
 from ottla.model import format_uuid
-from ottla.storage.tools.ownership import give_to_owner
+from ottla.server.storage.tools.ownership import give_to_owner
 
 _WITH_VALUE: Final = ("cluster-id", "add-scram", "config", "initial-controllers")
 _FLAGS: Final = ("ignore-formatted", "standalone", "no-initial-controllers")  # a single broker is its own controller

@@ -9,7 +9,6 @@ import argparse
 import asyncio
 import logging
 
-from ottla.broker.security.review import configured_findings
 from ottla.common.clock import SystemClock
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.current_config import CurrentConfig
@@ -18,18 +17,19 @@ from ottla.common.config.resource_type import ResourceType
 from ottla.common.config.values import ConfigError
 from ottla.common.security.sasl.server import load_mechanisms
 from ottla.common.security.tls.server import ServerTls
-from ottla.engines.base import StartError
-from ottla.engines.expected_logs import read_metadata
-from ottla.engines.protection import check_protection
 from ottla.model import METADATA_PARTITION
-from ottla.storage.backup.state import read_retention
-from ottla.storage.fs.read_only import read_only_filesystem
-from ottla.storage.partitions.registry import directory_paths
-from ottla.web.listening import parse_address
+from ottla.server.broker.security.review import configured_findings
+from ottla.server.engines.base import StartError
+from ottla.server.engines.expected_logs import read_metadata
+from ottla.server.engines.protection import check_protection
+from ottla.server.storage.backup.state import read_retention
+from ottla.server.storage.fs.read_only import read_only_filesystem
+from ottla.server.storage.partitions.registry import directory_paths
+from ottla.server.web.listening import parse_address
 lazy from ottla.cli.serve.port import load_port_tls
 lazy from ottla.cli.serve.registry import read_registry_options
-lazy from ottla.cluster.errors import ClusterError
-lazy from ottla.cluster.services import read_urls
+lazy from ottla.server.cluster.errors import ClusterError
+lazy from ottla.server.cluster.services import read_urls
 
 _log = logging.getLogger("ottla")
 

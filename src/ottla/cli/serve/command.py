@@ -35,12 +35,12 @@ from ottla.common.config.redaction import hide_private_keys
 from ottla.common.health.installation import Installation
 from ottla.common.system.file_modes import closed_to_others, is_open_to_others
 from ottla.common.system.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
-from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
+from ottla.server.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
 lazy from ottla.cli.serve.check import check_settings
 lazy from ottla.cli.serve.http import HttpPort
 lazy from ottla.cli.serve.port import ChildPort
 lazy from ottla.cli.serve.registry import RegistryPort
-lazy from ottla.server import PortInUse, Server, StartError
+lazy from ottla.server.server import PortInUse, Server, StartError
 
 EXIT_USAGE: Final = 2
 EXIT_FAILED: Final = 1

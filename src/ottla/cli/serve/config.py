@@ -13,8 +13,8 @@ from ottla.cli.serve.settings.volumes import read_mount_points, state_directory_
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.https import defaults_to_https, find_tls_login, serves_other_hosts
 from ottla.common.config.jafka_properties import from_jafka, is_jafka
-lazy from ottla.storage.backup.serving import complete_backup
-lazy from ottla.web.listening import clear_text_warning, parse_address
+lazy from ottla.server.storage.backup.serving import complete_backup
+lazy from ottla.server.web.listening import clear_text_warning, parse_address
 
 _STORAGE_PREFIXES: Final = ("log.", "metadata.log.dir", "offsets.retention.", "ottla.cluster.", "config.providers")
 

@@ -5,9 +5,9 @@ import asyncio
 import logging
 
 from ottla.cli.serve.port import ChildPort, load_port_tls
-from ottla.server import Server
-from ottla.web.link import Calls, ConsoleTarget
-from ottla.web.listening import is_loopback
+from ottla.server.server import Server
+from ottla.server.web.link import Calls, ConsoleTarget
+from ottla.server.web.listening import is_loopback
 lazy from ottla.cli.serve.registry import RegistryPort
 
 
@@ -15,9 +15,9 @@ class HttpPort(ChildPort):
     """Serves a broker's metrics, health checks and console."""
 
     def __init__(self, server: Server, options: argparse.Namespace, registry: RegistryPort | None) -> None:
-        log = logging.getLogger("ottla.console")
+        log = logging.getLogger("ottla.server.console")
         tls = load_port_tls(server.config, "http") if options.http_tls else None
-        super().__init__(server, "--http", options.http, "ottla.console.embedded.worker", log, tls)
+        super().__init__(server, "--http", options.http, "ottla.server.console.embedded.worker", log, tls)
         self._options = options
         self._registry = registry
 

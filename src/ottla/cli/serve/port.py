@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.https import find_tls_login, names_key_store
 from ottla.common.health.health import Health
-from ottla.server import Server, StartError
-from ottla.web.link import Calls
-from ottla.web.listening import CannotListen, listen, url_of
-from ottla.web.supervisor import supervise
-lazy from ottla.dialects.certificate_watch import CertificateWatch
-lazy from ottla.dialects.work_queue import WorkQueue
-lazy from ottla.web.tls import server_tls, tls_properties
+from ottla.server.server import Server, StartError
+from ottla.server.web.link import Calls
+from ottla.server.web.listening import CannotListen, listen, url_of
+from ottla.server.web.supervisor import supervise
+lazy from ottla.server.dialects.certificate_watch import CertificateWatch
+lazy from ottla.server.dialects.work_queue import WorkQueue
+lazy from ottla.server.web.tls import server_tls, tls_properties
 
 if TYPE_CHECKING:
     from ottla.common.security.tls.server import ServerTls

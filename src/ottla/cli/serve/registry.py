@@ -6,19 +6,19 @@ from collections.abc import Awaitable, Callable
 from functools import cached_property, partial
 from typing import Any, NamedTuple
 
-from ottla.broker.broker import Broker
-from ottla.broker.runtime.loop import run_steps
-from ottla.broker.runtime.time_slices import Steps
 from ottla.cli.serve.port import ChildPort, PortTls, load_port_tls
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.values import ConfigError
 from ottla.common.schemas.extra import MissingExtra, require_extra
-from ottla.dialects.own_listeners import current_certificate
-from ottla.registry.storage.broker_topic import BrokerTopic
-from ottla.registry.storage.linked_topic import serve_call
-from ottla.server import Server
-from ottla.web.link import Calls, OwnRegistry
-from ottla.web.listening import is_loopback
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.runtime.loop import run_steps
+from ottla.server.broker.runtime.time_slices import Steps
+from ottla.server.dialects.own_listeners import current_certificate
+from ottla.server.registry.storage.broker_topic import BrokerTopic
+from ottla.server.registry.storage.linked_topic import serve_call
+from ottla.server.server import Server
+from ottla.server.web.link import Calls, OwnRegistry
+from ottla.server.web.listening import is_loopback
 lazy from ottla.client.config.properties import ClientProperties
 lazy from ottla.common.config.properties import read_properties
 
@@ -46,8 +46,8 @@ class RegistryPort(ChildPort):
     def __init__(self, server: Server, options: argparse.Namespace) -> None:
         self._options = options
         self._client, tls = read_registry_options(server.config, options)
-        log = logging.getLogger("ottla.registry")
-        super().__init__(server, "--registry", options.registry, "ottla.registry.worker", log, tls)
+        log = logging.getLogger("ottla.server.registry")
+        super().__init__(server, "--registry", options.registry, "ottla.server.registry.worker", log, tls)
 
     def _calls(self) -> Calls:
         return {"topic": partial(serve_call, BrokerTopic(self._run))}

@@ -1,6 +1,6 @@
 """The APIs of Kafka 4.4's broker listener: keys, versions and message classes.
 
-This table lists what can be encoded and decoded; `dialects/kafka/served_apis.py` lists what the broker serves.
+This table lists what can be encoded and decoded; `server/dialects/kafka/served_apis.py` lists what the broker serves.
 Message classes are imported on first use to keep startup short.
 """
 

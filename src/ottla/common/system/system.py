@@ -1,7 +1,7 @@
 """The system calls that differ between Linux, macOS and Windows, each with its fallback.
 
 This module is never compiled, so that features are detected on the machine that runs it. On Windows, storage uses
-`storage/fs/windows.py` instead of the functions that sync, lock and write files.
+`server/storage/fs/windows.py` instead of the functions that sync, lock and write files.
 
 A missing name in `os` does not mean that Linux lacks the call. Portable builds of Python, such as conda-forge's, are
 compiled against an old C library, and leave out all newer calls. Those builds reach the calls through ctypes.

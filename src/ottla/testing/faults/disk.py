@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from ottla.storage.fs.files import File, LocalFileSystem
+from ottla.server.storage.fs.files import File, LocalFileSystem
 from ottla.testing.faults.fault import Fault
 from ottla.testing.faults.filesystem import Faults, FaultyFile, FaultyFileSystem
 

@@ -9,24 +9,24 @@ from collections.abc import Generator
 from contextlib import suppress
 from functools import partial
 
-from ottla.broker.broker import Broker
-from ottla.broker.runtime.time_slices import Steps
 from ottla.common.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.common.protocol.messages.produce import ProduceRequest, ProduceResponse
 from ottla.common.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from ottla.common.records.batch import HEADER_BYTES, RecordBatch
-from ottla.dialects.kafka.admission import Exchange
-from ottla.dialects.kafka.entries import topic_of
-from ottla.dialects.kafka.group_requests import handle_when_loaded
-from ottla.dialects.kafka.responses import Handler, RequestContext, Settled
 from ottla.errors import KafkaError, NotEnoughReplicasAfterAppend
 from ottla.model import SCHEMAS_TOPIC, TopicPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.runtime.time_slices import Steps
+from ottla.server.dialects.kafka.admission import Exchange
+from ottla.server.dialects.kafka.entries import topic_of
+from ottla.server.dialects.kafka.group_requests import handle_when_loaded
+from ottla.server.dialects.kafka.responses import Handler, RequestContext, Settled
 from ottla.testing.coordinators import expel, is_member
 from ottla.testing.disturbance_names import EXPLANATIONS, LOST_ACK, LOST_COMMIT
 from ottla.testing.error_log import quoted
 from ottla.testing.faults.errors import stored_batches
 from ottla.testing.faults.patches import PatchingInterceptor
-lazy from ottla.broker.groups.streams.group import StreamsGroup
+lazy from ottla.server.broker.groups.streams.group import StreamsGroup
 
 type CommitRequest = OffsetCommitRequest | TxnOffsetCommitRequest
 

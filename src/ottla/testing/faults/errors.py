@@ -5,23 +5,11 @@ from copy import copy
 from functools import partial
 from typing import Final
 
-from ottla.broker.broker import Broker
-from ottla.broker.fetch.plan import NOT_SENT, FetchEntry
-from ottla.broker.partition import PartitionRead, unknown_read
 from ottla.common.protocol.codec import decode, encode
 from ottla.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseTopic
 from ottla.common.protocol.messages.produce import PartitionProduceResponse, ProduceRequest, ProduceResponse
 from ottla.common.protocol.schema import Message
-from ottla.dialects.kafka.admission import Exchange
-from ottla.dialects.kafka.entries import (
-    TOPIC_ARRAYS,
-    partition_of,
-    topic_of,
-)
-from ottla.dialects.kafka.error_responses import error_response
-from ottla.dialects.kafka.handlers.fetch_encoding import TopicsEncoder, fetched_partitions
-from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.errors import (
     FetchSessionIdNotFound,
     FetchSessionTopicIdError,
@@ -32,6 +20,18 @@ from ottla.errors import (
     RebootstrapRequired,
 )
 from ottla.model import TopicPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.fetch.plan import NOT_SENT, FetchEntry
+from ottla.server.broker.partition import PartitionRead, unknown_read
+from ottla.server.dialects.kafka.admission import Exchange
+from ottla.server.dialects.kafka.entries import (
+    TOPIC_ARRAYS,
+    partition_of,
+    topic_of,
+)
+from ottla.server.dialects.kafka.error_responses import error_response
+from ottla.server.dialects.kafka.handlers.fetch_encoding import TopicsEncoder, fetched_partitions
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 from ottla.testing.faults.patches import Patch
 from ottla.testing.faults.targets import (
     EVERYTHING,

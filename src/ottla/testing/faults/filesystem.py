@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Sequence
 from random import Random
 
-from ottla.storage.fs.files import File, FileSystem, Lock
+from ottla.server.storage.fs.files import File, FileSystem, Lock
 
 
 class PowerCut(BaseException):

@@ -7,10 +7,10 @@ from typing import Final
 
 from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.common.protocol.schema import Message, StructType
-from ottla.dialects.kafka.error_responses import error_response
-from ottla.dialects.kafka.group_requests import GROUP_FIELDS, group_id_of, names_groups
-from ottla.dialects.kafka.handlers.find_coordinator import GROUP
 from ottla.errors import KafkaError
+from ottla.server.dialects.kafka.error_responses import error_response
+from ottla.server.dialects.kafka.group_requests import GROUP_FIELDS, group_id_of, names_groups
+from ottla.server.dialects.kafka.handlers.find_coordinator import GROUP
 from ottla.testing.faults.patches import Patch
 from ottla.testing.faults.targets import arrays
 

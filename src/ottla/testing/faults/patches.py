@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 from ottla.common.protocol.schema import Message
-from ottla.dialects.kafka.admission import Exchange, Interceptor
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.server.dialects.kafka.admission import Exchange, Interceptor
+from ottla.server.dialects.kafka.responses import RequestContext
 
 type Patch = Callable[[Any], None]
 """Changes a handler's response in place."""

@@ -5,9 +5,9 @@ from dataclasses import dataclass
 
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.schema import Message
-from ottla.dialects.kafka.admission import Exchange
-from ottla.dialects.kafka.errors import CloseConnection
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.server.dialects.kafka.admission import Exchange
+from ottla.server.dialects.kafka.errors import CloseConnection
+from ottla.server.dialects.kafka.responses import RequestContext
 from ottla.testing.faults.errors import inject, needs_target
 from ottla.testing.faults.fault import Effect, Fault, RequestFilter
 from ottla.testing.faults.groups import fail_group, part_for_group, request_groups

@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from ottla.broker.broker import Broker
 from ottla.common.protocol.messages.fetch import FetchRequest
 from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.common.protocol.schema import Message, Struct, StructType
-from ottla.dialects.kafka.entries import (
+from ottla.server.broker.broker import Broker
+from ottla.server.dialects.kafka.entries import (
     PARTITION_ARRAYS,
     TOPIC_ARRAYS,
     partition_of,

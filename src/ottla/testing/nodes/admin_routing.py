@@ -3,17 +3,17 @@
 from functools import partial
 from typing import Any, Final
 
-from ottla.broker.broker import Broker
 from ottla.common.config.resource_type import ResourceType
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.common.protocol.messages.describe_log_dirs import DescribeLogDirsResponse
 from ottla.common.protocol.messages.elect_leaders import ElectLeadersResponse
 from ottla.common.protocol.schema import Message
-from ottla.dialects.kafka.admission import Exchange
-from ottla.dialects.kafka.responses import HandlerResult, RequestContext
-from ottla.dialects.kafka.router import Router
 from ottla.model import TopicPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.dialects.kafka.admission import Exchange
+from ottla.server.dialects.kafka.responses import HandlerResult, RequestContext
+from ottla.server.dialects.kafka.router import Router
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.faults.targets import arrays
 from ottla.testing.nodes.leaders import elect_leaders, find_partition

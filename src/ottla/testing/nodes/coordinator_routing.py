@@ -8,11 +8,11 @@ from ottla.common.protocol.messages.find_coordinator import FindCoordinatorReque
 from ottla.common.protocol.messages.list_groups import ListGroupsResponse
 from ottla.common.protocol.messages.list_transactions import ListTransactionsResponse
 from ottla.common.protocol.schema import Message
-from ottla.dialects.kafka.admission import Exchange
-from ottla.dialects.kafka.error_responses import error_response
-from ottla.dialects.kafka.group_requests import GROUP_FIELDS
-from ottla.dialects.kafka.handlers.find_coordinator import TRANSACTION
 from ottla.errors import NotCoordinator
+from ottla.server.dialects.kafka.admission import Exchange
+from ottla.server.dialects.kafka.error_responses import error_response
+from ottla.server.dialects.kafka.group_requests import GROUP_FIELDS
+from ottla.server.dialects.kafka.handlers.find_coordinator import TRANSACTION
 from ottla.testing.faults.groups import fail_entries
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.nodes.topology import CoordinatorKey, NodeTopology

@@ -3,15 +3,15 @@
 from functools import partial
 from typing import Final
 
-from ottla.broker.broker import Broker
 from ottla.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.common.protocol.messages.produce import ProduceRequest
 from ottla.common.protocol.schema import Message
-from ottla.dialects.kafka.admission import Exchange
-from ottla.dialects.kafka.handlers.fetch_encoding import fetched_partitions
-from ottla.dialects.kafka.leader_hints import add_leader_hints
-from ottla.dialects.kafka.served_apis import SERVED_APIS, Awaited
 from ottla.errors import KafkaError, NotEnoughReplicas, NotLeaderOrFollower
+from ottla.server.broker.broker import Broker
+from ottla.server.dialects.kafka.admission import Exchange
+from ottla.server.dialects.kafka.handlers.fetch_encoding import fetched_partitions
+from ottla.server.dialects.kafka.leader_hints import add_leader_hints
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS, Awaited
 from ottla.testing.faults.errors import Matches, fail_part, fail_reads, replace_reads
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.faults.targets import request_targets

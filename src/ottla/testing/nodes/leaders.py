@@ -2,16 +2,16 @@
 
 from collections.abc import Mapping, Sequence
 
-from ottla.broker.broker import Broker
-from ottla.broker.metadata.decision import Decision
-from ottla.broker.metadata.image import PartitionImage
-from ottla.broker.metadata.leaders import target_replicas, with_live_isr, with_target
-from ottla.broker.metadata.local_controller import LocalController
-from ottla.broker.metadata.partition_records import change_record
-from ottla.broker.metadata.records import BrokerRegistrationChangeRecord, MetadataRecord
-from ottla.broker.metadata.registration import BrokerIdentity, registration_record
 from ottla.common.system.random_ids import random_uuid
 from ottla.model import TopicPartition
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.metadata.decision import Decision
+from ottla.server.broker.metadata.image import PartitionImage
+from ottla.server.broker.metadata.leaders import target_replicas, with_live_isr, with_target
+from ottla.server.broker.metadata.local_controller import LocalController
+from ottla.server.broker.metadata.partition_records import change_record
+from ottla.server.broker.metadata.records import BrokerRegistrationChangeRecord, MetadataRecord
+from ottla.server.broker.metadata.registration import BrokerIdentity, registration_record
 from ottla.testing.nodes.topology import NodeTopology
 
 

@@ -2,10 +2,10 @@
 
 from collections import defaultdict
 
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.listener import ProtocolListener
 from ottla.model import TopicPartition
-from ottla.server import Server
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.listener import ProtocolListener
+from ottla.server.server import Server
 from ottla.testing.nodes.admin_routing import AdminRouting
 from ottla.testing.nodes.coordinator_routing import CoordinatorRouting
 from ottla.testing.nodes.leader_routing import LeaderRouting

@@ -8,11 +8,11 @@ from typing import Any
 from ottla.common.protocol.messages import share_acknowledge, share_fetch
 from ottla.common.protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
 from ottla.common.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
-from ottla.dialects.kafka.admission import Exchange
-from ottla.dialects.kafka.handlers.share_delivery import MAX_MEMBER_ID_LENGTH, name_leader
-from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import NotLeaderOrFollower
 from ottla.model import TopicId
+from ottla.server.dialects.kafka.admission import Exchange
+from ottla.server.dialects.kafka.handlers.share_delivery import MAX_MEMBER_ID_LENGTH, name_leader
+from ottla.server.dialects.kafka.responses import RequestContext
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.nodes.leaders import is_led_elsewhere
 from ottla.testing.nodes.topology import NodeTopology

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from zlib import crc32
 
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.engine import BrokerEndpoint
 from ottla.model import TopicPartition
+from ottla.server.dialects.kafka.responses import RequestContext
+from ottla.server.storage_interface import BrokerEndpoint
 
 
 class CoordinatorKey(NamedTuple):

@@ -6,11 +6,11 @@ from typing import Final
 
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from ottla.dialects.kafka.admission import Exchange, Interceptor
-from ottla.dialects.kafka.errors import unsupported_request
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.server.dialects.kafka.admission import Exchange, Interceptor
+from ottla.server.dialects.kafka.errors import unsupported_request
+from ottla.server.dialects.kafka.responses import RequestContext
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 from ottla.testing.api_names import find_api
 from ottla.testing.versions.releases import release_versions
 

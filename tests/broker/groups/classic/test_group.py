@@ -4,15 +4,6 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.broker.groups.classic.group import (
-    TRANSITIONS,
-    ClassicEvent,
-    ClassicGroup,
-    ClassicMember,
-    ClassicState,
-)
-from ottla.broker.groups.classic.requests import AssignmentProtocol
-from ottla.broker.groups.group import MemberClaim
 from ottla.common.protocol.internal.group_records import GroupMetadataValue
 from ottla.errors import (
     FencedInstanceId,
@@ -22,6 +13,15 @@ from ottla.errors import (
     RebalanceInProgress,
     UnknownMemberId,
 )
+from ottla.server.broker.groups.classic.group import (
+    TRANSITIONS,
+    ClassicEvent,
+    ClassicGroup,
+    ClassicMember,
+    ClassicState,
+)
+from ottla.server.broker.groups.classic.requests import AssignmentProtocol
+from ottla.server.broker.groups.group import MemberClaim
 from tests.broker.groups.harness import subscription
 
 EMPTY, PREPARING, COMPLETING, STABLE, DEAD = ClassicState
@@ -146,7 +146,7 @@ def subscribed_topics(subscriptions):
     for number, metadata in enumerate(subscriptions):
         group.add(ClassicMember(str(number), None, "", "", 1, 1, [AssignmentProtocol("range", metadata)]), "consumer")
     group.step(ClassicEvent.REBALANCE, 0)
-    with patch("ottla.broker.groups.classic.group.decode", side_effect=AssertionError):
+    with patch("ottla.server.broker.groups.classic.group.decode", side_effect=AssertionError):
         group.begin_generation(0)
     return group.subscribed_topics
 

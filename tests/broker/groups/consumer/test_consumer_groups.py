@@ -4,10 +4,6 @@ import random
 
 import pytest
 
-from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.modern.member import MemberState
-from ottla.broker.groups.modern.ownership import GroupState
-from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.errors import (
     FencedInstanceId,
     FencedMemberEpoch,
@@ -24,6 +20,10 @@ from ottla.errors import (
     UnsupportedVersion,
 )
 from ottla.model import TopicPartition
+from ottla.server.broker.groups.group import MemberClaim
+from ottla.server.broker.groups.modern.member import MemberState
+from ottla.server.broker.groups.modern.ownership import GroupState
+from ottla.server.broker.groups.offsets import OffsetToCommit
 from tests.broker.groups.consumer_harness import Consumer, ConsumerHarness, owners
 from tests.support.turns import start
 

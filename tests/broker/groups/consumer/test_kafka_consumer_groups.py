@@ -9,18 +9,18 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.groups.classic.rebalance import GroupServices
-from ottla.broker.groups.consumer.describe import AssignedTopic
-from ottla.broker.groups.coordinator import GroupCoordinator
-from ottla.broker.groups.shard import encode_group_record
-from ottla.broker.metadata.records import FeatureLevelRecord, TopicRecord
 from ottla.common.clock import Timers
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.current_config import CurrentConfig
 from ottla.common.protocol.internal.framing import CoordinatorRecord, decode_group_record
-from ottla.engine import Shard, StateRecord
 from ottla.model import OFFSETS_TOPIC, parse_uuid
-from ottla.storage.state_store import LocalStateStore
+from ottla.server.broker.groups.classic.rebalance import GroupServices
+from ottla.server.broker.groups.consumer.describe import AssignedTopic
+from ottla.server.broker.groups.coordinator import GroupCoordinator
+from ottla.server.broker.groups.shard import encode_group_record
+from ottla.server.broker.metadata.records import FeatureLevelRecord, TopicRecord
+from ottla.server.storage.state_store import LocalStateStore
+from ottla.server.storage_interface import Shard, StateRecord
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.groups.harness import load_shards, shard_services
 from tests.broker.metadata.harness import state_of

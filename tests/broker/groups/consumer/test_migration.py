@@ -2,10 +2,6 @@
 
 import pytest
 
-from ottla.broker.groups.classic.group import ClassicState
-from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.modern.ownership import GroupState
-from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.common.protocol.internal.consumer_protocol import (
     ConsumerProtocolAssignment,
     ConsumerProtocolAssignmentTopicPartition,
@@ -24,6 +20,10 @@ from ottla.errors import (
     UnknownMemberId,
 )
 from ottla.model import TopicPartition
+from ottla.server.broker.groups.classic.group import ClassicState
+from ottla.server.broker.groups.group import MemberClaim
+from ottla.server.broker.groups.modern.ownership import GroupState
+from ottla.server.broker.groups.offsets import OffsetToCommit
 from tests.broker.groups.consumer_harness import ConsumerHarness
 from tests.broker.groups.harness import Member, subscription
 from tests.support.turns import start

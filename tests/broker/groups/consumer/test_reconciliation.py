@@ -4,12 +4,12 @@ from collections.abc import Iterable
 
 import pytest
 
-from ottla.broker.groups.assignors import TopicIdPartition
-from ottla.broker.groups.consumer.member import ConsumerMember
-from ottla.broker.groups.consumer.reconciliation import ReconcileContext, Target, reconcile
-from ottla.broker.groups.modern.member import MemberState
 from ottla.errors import FencedMemberEpoch
 from ottla.model import TopicId
+from ottla.server.broker.groups.assignors import TopicIdPartition
+from ottla.server.broker.groups.consumer.member import ConsumerMember
+from ottla.server.broker.groups.consumer.reconciliation import ReconcileContext, Target, reconcile
+from ottla.server.broker.groups.modern.member import MemberState
 
 T, U = TopicId(b"t" * 16), TopicId(b"u" * 16)
 

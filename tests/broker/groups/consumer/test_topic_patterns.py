@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from ottla.broker.groups.consumer.topic_patterns import check_pattern, match_topics
 from ottla.errors import InvalidRegularExpression
+from ottla.server.broker.groups.consumer.topic_patterns import check_pattern, match_topics
 
 
 @pytest.fixture(autouse=True, params=["re2", "without re2"])

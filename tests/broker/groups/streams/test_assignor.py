@@ -4,10 +4,10 @@ import random
 from collections import Counter
 from dataclasses import replace
 
-from ottla.broker.groups.streams.assignor import assign
-from ottla.broker.groups.streams.member import StreamsMember
-from ottla.broker.groups.streams.tasks import Role, Task
-from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.server.broker.groups.streams.assignor import assign
+from ottla.server.broker.groups.streams.member import StreamsMember
+from ottla.server.broker.groups.streams.tasks import Role, Task
+from ottla.server.broker.runtime.time_slices import run_to_completion
 
 
 def member(name, *tasks):

@@ -8,7 +8,6 @@ import sys
 
 import pytest
 
-from ottla.broker.groups.streams.status import StatusCode
 from ottla.client import Admin
 from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from ottla.common.protocol.messages.streams_group_heartbeat import Endpoint, KeyValue, TaskIds, TaskOffset
@@ -26,6 +25,7 @@ from ottla.errors import (
     UnsupportedVersion,
 )
 from ottla.model import TopicPartition
+from ottla.server.broker.groups.streams.status import StatusCode
 from ottla.testing.clock import ManualClock
 from tests.support.streams import NO_DELAYS, NO_TASKS, Member, describe, names, prepare, settle, subtopology, topology
 from tests.support.wire import on_broker, open_broker

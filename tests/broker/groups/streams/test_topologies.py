@@ -3,12 +3,12 @@
 import pytest
 
 from ottla.acls import Acl, Operation, Permission, Resource
-from ottla.broker.groups.streams import layout
-from ottla.broker.groups.streams.status import StatusCode
 from ottla.client import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.common.protocol.messages.streams_group_heartbeat import CopartitionGroup, Subtopology, TopicInfo, Topology
 from ottla.errors import GroupIdNotFound, InvalidRequest, StreamsInvalidTopology, TopicAuthorizationFailed
+from ottla.server.broker.groups.streams import layout
+from ottla.server.broker.groups.streams.status import StatusCode
 from tests.support.streams import NO_DELAYS, Member, describe, prepare, settle, subtopology, topology
 from tests.support.wire import on_broker
 

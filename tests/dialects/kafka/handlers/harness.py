@@ -4,18 +4,18 @@ from collections.abc import Generator
 from pathlib import Path
 from typing import Any
 
-from ottla.broker.broker import Broker
-from ottla.broker.local_peers import LocalPeers
-from ottla.broker.membership import LocalMembership
-from ottla.broker.metadata.registration import format_records
 from ottla.common.clock import Timers
 from ottla.common.protocol.codec import decode, encode
 from ottla.common.protocol.messages.fetch import FetchResponse
 from ottla.common.protocol.messages.metadata import MetadataResponse
 from ottla.common.protocol.schema import Message
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
-from ottla.dialects.session import Peer
-from ottla.storage.state_store import LocalStateStore
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.local_peers import LocalPeers
+from ottla.server.broker.membership import LocalMembership
+from ottla.server.broker.metadata.registration import format_records
+from ottla.server.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.server.dialects.session import Peer
+from ottla.server.storage.state_store import LocalStateStore
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import MemoryStore, start
 from tests.storage.harness import ManualOffload, start_manager

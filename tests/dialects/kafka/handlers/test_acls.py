@@ -3,11 +3,11 @@
 import pytest
 
 from ottla.acls import ANONYMOUS, Operation, Pattern, Permission, Resource
-from ottla.broker.metadata.alter_acls import MAX_ACLS_PER_REQUEST
 from ottla.common.protocol.messages.create_acls import AclCreation, CreateAclsRequest
 from ottla.common.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
-from ottla.dialects.kafka.handlers import acls
 from ottla.errors import KafkaStorageError, PolicyViolation
+from ottla.server.broker.metadata.alter_acls import MAX_ACLS_PER_REQUEST
+from ottla.server.dialects.kafka.handlers import acls
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.acls import AS_SUPER_USER, grant
 from tests.support.turns import finish

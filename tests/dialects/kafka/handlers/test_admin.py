@@ -6,10 +6,6 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.broker import Broker
-from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.config.resource_type import ResourceType
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.messages.add_raft_voter import AddRaftVoterRequest
@@ -54,8 +50,14 @@ from ottla.common.protocol.messages.remove_raft_voter import RemoveRaftVoterRequ
 from ottla.common.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.common.protocol.messages.unregister_controller import UnregisterControllerRequest
 from ottla.common.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
-from ottla.dialects.kafka.errors import CloseConnection
-from ottla.dialects.kafka.handlers import (
+from ottla.errors import KafkaStorageError
+from ottla.model import TopicPartition, format_uuid
+from ottla.server.broker.broker import Broker
+from ottla.server.broker.metadata.alter_configs import ConfigAlteration
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.dialects.kafka.errors import CloseConnection
+from ottla.server.dialects.kafka.handlers import (
     acls,
     add_raft_voter,
     alter_client_quotas,
@@ -77,11 +79,9 @@ from ottla.dialects.kafka.handlers import (
     unregister_controller,
     update_features,
 )
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.session import Peer
-from ottla.errors import KafkaStorageError
-from ottla.model import TopicPartition, format_uuid
+from ottla.server.dialects.kafka.responses import RequestContext
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.session import Peer
 from ottla.testing.cluster import running_broker
 from tests.broker.harness import batch
 from tests.dialects.kafka.handlers.harness import LISTENER, HandlerHarness

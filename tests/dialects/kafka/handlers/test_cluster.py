@@ -4,8 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.protocol.messages.describe_cluster import DescribeClusterRequest
 from ottla.common.protocol.messages.describe_topic_partitions import (
     Cursor,
@@ -15,15 +13,17 @@ from ottla.common.protocol.messages.describe_topic_partitions import (
 from ottla.common.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.dialects.kafka.handlers import (
+from ottla.errors import NotCoordinator
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.dialects.kafka.handlers import (
     describe_cluster,
     describe_topic_partitions,
     find_coordinator,
     init_producer_id,
     metadata,
 )
-from ottla.dialects.kafka.handlers.metadata_cache import live_brokers, offline_replicas
-from ottla.errors import NotCoordinator
+from ottla.server.dialects.kafka.handlers.metadata_cache import live_brokers, offline_replicas
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 NONE, UNKNOWN_TOPIC, NOT_AVAILABLE, INVALID_TOPIC, INVALID_REQUEST, BAD_TIMEOUT, UNKNOWN_ID = 0, 3, 15, 17, 42, 50, 100

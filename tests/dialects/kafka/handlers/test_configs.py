@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.protocol.messages import alter_configs as replacing
 from ottla.common.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from ottla.common.protocol.messages.incremental_alter_configs import (
@@ -15,7 +14,8 @@ from ottla.common.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
 )
 from ottla.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
-from ottla.dialects.kafka.handlers import (
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.dialects.kafka.handlers import (
     alter_configs,
     describe_configs,
     incremental_alter_configs,

@@ -4,16 +4,16 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsTopic,
 )
-from ottla.dialects.kafka.handlers import delete_records
+from ottla.server.broker.metadata.alter_configs import ConfigAlteration
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.dialects.kafka.handlers import delete_records
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import make_batch
 from tests.support.turns import start

@@ -6,17 +6,17 @@ from contextlib import suppress
 
 import pytest
 
-from ottla.broker.fetch.plan import FetchEntry, FetchPlan
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.broker.partition import NO_OFFSETS, PartitionRead
 from ottla.common.protocol.codec import decode, encode
 from ottla.common.protocol.messages import fetch as messages
-from ottla.dialects.kafka.handlers import fetch
-from ottla.dialects.kafka.handlers.fetch_encoding import TopicsEncoder, fetched_partitions
-from ottla.dialects.kafka.responses import DeferredResponse
-from ottla.engine import AbortedTransaction, EpochEndOffset, LogOffsets, Pending, ReadResult, Ticket
 from ottla.errors import FencedLeaderEpoch, KafkaStorageError, TopicAuthorizationFailed, UnknownTopicOrPartition
+from ottla.server.broker.fetch.plan import FetchEntry, FetchPlan
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.broker.partition import NO_OFFSETS, PartitionRead
+from ottla.server.dialects.kafka.handlers import fetch
+from ottla.server.dialects.kafka.handlers.fetch_encoding import TopicsEncoder, fetched_partitions
+from ottla.server.dialects.kafka.responses import DeferredResponse
+from ottla.server.storage_interface import AbortedTransaction, EpochEndOffset, LogOffsets, Pending, ReadResult, Ticket
 from tests.broker.harness import batch
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload

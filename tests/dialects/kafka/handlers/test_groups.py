@@ -4,10 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.broker.metadata.update_features import FeatureUpdate
-from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.common.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
 from ottla.common.protocol.messages.delete_groups import DeleteGroupsRequest
 from ottla.common.protocol.messages.describe_groups import DescribeGroupsRequest
@@ -30,7 +26,12 @@ from ottla.common.protocol.messages.offset_fetch import (
     OffsetFetchRequestTopics,
 )
 from ottla.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
-from ottla.dialects.kafka.handlers import (
+from ottla.errors import NotCoordinator
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.broker.metadata.update_features import FeatureUpdate
+from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.dialects.kafka.handlers import (
     consumer_group_describe,
     delete_groups,
     describe_groups,
@@ -44,9 +45,8 @@ from ottla.dialects.kafka.handlers import (
     offset_fetch,
     sync_group,
 )
-from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, Settled
-from ottla.errors import NotCoordinator
+from ottla.server.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP
+from ottla.server.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, Settled
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.turns import finish
 

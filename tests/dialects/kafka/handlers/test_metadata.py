@@ -2,11 +2,11 @@
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
-from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.common.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from ottla.common.protocol.messages.metadata import MetadataRequest
-from ottla.dialects.kafka.handlers import create_partitions, metadata, metadata_cache
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.broker.metadata.delete_topics import TopicReference
+from ottla.server.dialects.kafka.handlers import create_partitions, metadata, metadata_cache
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 

@@ -4,8 +4,8 @@ import pytest
 
 from ottla.acls import Acl, Operation, Resource
 from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.dialects.kafka.handlers import metadata
 from ottla.errors import InvalidTopicException, TopicAuthorizationFailed, UnknownTopicOrPartition
+from ottla.server.dialects.kafka.handlers import metadata
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 AT_ONCE = {"ottla.auto.create.topics.at.once": "true", "num.partitions": "2"}

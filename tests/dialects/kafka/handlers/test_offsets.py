@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from ottla.common.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.dialects.kafka.handlers import fetch, list_offsets
-from ottla.dialects.kafka.pending_rows import PendingRows
-from ottla.engine import Pending, Ticket
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.dialects.kafka.handlers import fetch, list_offsets
+from ottla.server.dialects.kafka.pending_rows import PendingRows
+from ottla.server.storage_interface import Pending, Ticket
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 LATEST = -1

@@ -8,11 +8,11 @@ import re
 import pytest
 
 from ottla.acls import CLUSTER_NAME, OPERATIONS, Acl, Operation, Resource
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.server.broker.metadata.create_topics import TopicSpec
+from ottla.server.dialects.kafka.router import Router
+from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 from ottla.testing.clock import ManualClock
 from tests.dialects.kafka.handlers import permission_table as table
 from tests.dialects.kafka.handlers.permission_table import (

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla.common.records.batch import BATCH_LENGTH_AT, MAGIC_AT
 from ottla.common.records.compression import Codec
+from ottla.server.broker.metadata.create_topics import TopicSpec
 from ottla.testing.cluster import running_broker
 from tests.dialects.kafka import conversation
 from tests.dialects.kafka.handlers.harness import HandlerHarness

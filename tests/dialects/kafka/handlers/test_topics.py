@@ -15,8 +15,8 @@ from ottla.common.protocol.messages.create_topics import (
     CreateTopicsResponse,
 )
 from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.dialects.kafka.handlers import create_partitions, create_topics, delete_topics
 from ottla.errors import KafkaStorageError
+from ottla.server.dialects.kafka.handlers import create_partitions, create_topics, delete_topics
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.turns import start
 

@@ -19,7 +19,7 @@ from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.https import uses_https
 from ottla.common.config.properties import read_properties
 from ottla.common.system.addresses import format_address
-from ottla.web.listening import parse_address, reachable_host
+from ottla.server.web.listening import parse_address, reachable_host
 
 SERVICES: Final = ("prometheus", "prometheus-alertmanager")
 """Debian gives each program, its package and its unit the same name."""

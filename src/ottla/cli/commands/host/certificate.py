@@ -16,7 +16,7 @@ from ottla.common.config.values import ConfigError
 from ottla.common.security.tls.contexts import client_context
 from ottla.common.security.tls.stores import CHAIN_LOCATION, KEY_LOCATION, TRUSTSTORE_LOCATION, load_key_store
 from ottla.common.security.tls.trial import find_rejection
-from ottla.engines.host_name import local_host_name
+from ottla.server.engines.host_name import local_host_name
 
 AUTHORITY: Final = "/etc/ottla/ca.pem"
 _CERTBOT: Final = "/etc/letsencrypt"

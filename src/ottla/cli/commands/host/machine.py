@@ -14,9 +14,9 @@ from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
 from ottla.common.config.properties import read_properties
 from ottla.common.system.whole_files import replacing
-from ottla.storage.backup.files import LocalBackupFiles
-from ottla.storage.logdir.directory import META_PROPERTIES
-from ottla.storage.partitions.registry import directory_paths
+from ottla.server.storage.backup.files import LocalBackupFiles
+from ottla.server.storage.logdir.directory import META_PROPERTIES
+from ottla.server.storage.partitions.registry import directory_paths
 
 SETTINGS: Final = "/etc/ottla/server.properties"
 ADMIN_LOGIN: Final = "/etc/ottla/admin.properties"

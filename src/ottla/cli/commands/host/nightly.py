@@ -8,7 +8,7 @@ from ottla.cli.commands.host.machine import Machine
 from ottla.cli.commands.host.repository import ENVIRONMENT_FILE, Repository
 from ottla.cli.common.output import Refused, say, warn
 from ottla.common.config.properties import read_properties
-from ottla.storage.logdir.directory import META_PROPERTIES
+from ottla.server.storage.logdir.directory import META_PROPERTIES
 
 _TIMER: Final = "ottla-backup.timer"
 

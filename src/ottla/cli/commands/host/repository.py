@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from ottla.cli.commands.host.machine import HostFile, Machine
 from ottla.cli.common.output import Refused, say
-from ottla.storage.backup.files import MANIFEST_FILE
+from ottla.server.storage.backup.files import MANIFEST_FILE
 
 ENVIRONMENT_FILE: Final = "/etc/ottla/restic.env"
 _ASSIGNMENT: Final = re.compile(

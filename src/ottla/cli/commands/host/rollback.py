@@ -11,17 +11,17 @@ import asyncio
 import sys
 from collections.abc import Iterator, Sequence
 
-from ottla.broker.metadata.restore_mark import NO_BROKER
-from ottla.broker.metadata.state import MetadataState
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
 from ottla.common.config.resource_type import ResourceType
-from ottla.engines.expected_logs import read_metadata
-from ottla.storage.fs.read_only import read_only_filesystem
-from ottla.storage.partitions.registry import directory_paths
-lazy from ottla.cluster.control.metadata_log import load_state
-lazy from ottla.cluster.database.sessions import Database
-lazy from ottla.cluster.limits import COMMAND_LIMITS
+from ottla.server.broker.metadata.restore_mark import NO_BROKER
+from ottla.server.broker.metadata.state import MetadataState
+from ottla.server.engines.expected_logs import read_metadata
+from ottla.server.storage.fs.read_only import read_only_filesystem
+from ottla.server.storage.partitions.registry import directory_paths
+lazy from ottla.server.cluster.control.metadata_log import load_state
+lazy from ottla.server.cluster.database.sessions import Database
+lazy from ottla.server.cluster.limits import COMMAND_LIMITS
 
 
 def find_dynamic_settings(serve_arguments: Sequence[str]) -> list[str] | None:

@@ -9,9 +9,9 @@ from typing import Final
 from ottla.common.config.files import read_text
 from ottla.common.config.properties import check_utf8, read_properties
 from ottla.model import METADATA_PARTITION
-from ottla.storage.backup.state import STATE_FILE
-from ottla.storage.fs.file_names import RECOVERY_POINT
-from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER, META_PROPERTIES, is_system_name
+from ottla.server.storage.backup.state import STATE_FILE
+from ottla.server.storage.fs.file_names import RECOVERY_POINT
+from ottla.server.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER, META_PROPERTIES, is_system_name
 
 _WRITTEN_ONLY_BY_OTTLA: Final = (BOOT_ID, f"{METADATA_PARTITION}/{RECOVERY_POINT}", STATE_FILE)
 """A broker of every release has written one of the first two, and a restore writes the last."""

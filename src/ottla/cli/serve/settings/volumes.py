@@ -29,7 +29,7 @@ from ottla.cli.serve.settings.files import Contents, Files, upwards
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.values import ConfigError
 from ottla.common.system.mounts import read_mounts
-from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER
+from ottla.server.storage.logdir.directory import CLUSTER_CACHE_MARKER
 
 MOUNT_TABLE: Final = "/proc/self/mountinfo"
 _FROM_ZOOKEEPER: Final = (

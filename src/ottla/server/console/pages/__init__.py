@@ -1,0 +1,1 @@
+"""The pages, one module per section. `ottla.server.console.app` maps URLs to them."""
