@@ -6,9 +6,9 @@ import pytest
 
 from ottla.common.config.mirror_mark import MirrorMark
 from ottla.common.protocol.mirror import CopiedPartition
-from ottla.mirror.side import Copy, Side
 from ottla.model import EARLIEST_TIMESTAMP, TopicPartition
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.mirror.side import Copy, Side
 from tests.cli.harness import Ottla
 from tests.cluster.brokers import Cluster
 from tests.metrics.harness import monitored

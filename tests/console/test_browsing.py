@@ -8,11 +8,11 @@ import pytest
 from ottla import client
 from ottla.client.sync import Admin, Producer
 from ottla.model import TopicPartition
-from ottla.search import fetching
-from ottla.search.decoding import Decoder
-from ottla.search.filtering import RecordFilter
 from ottla.server.console.queries import browsing
 from ottla.server.console.queries.browsing import Search, browse
+from ottla.toolkit.search import fetching
+from ottla.toolkit.search.decoding import Decoder
+from ottla.toolkit.search.filtering import RecordFilter
 from tests.support.empty_fetches import withhold_records
 
 SIZES = (100, 0, 7, 40)

@@ -10,9 +10,9 @@ import pytest
 
 from ottla.common.schemas.model import SchemaType, Source
 from ottla.common.schemas.parsing import parse
-from ottla.search.fields import Fields, field_names
-from ottla.search.parts import Part
-from ottla.search.wrappers import message_pack_as_json, split_envelope
+from ottla.toolkit.search.fields import Fields, field_names
+from ottla.toolkit.search.parts import Part
+from ottla.toolkit.search.wrappers import message_pack_as_json, split_envelope
 from tests.console.support import rows, values, visiting
 from tests.support.memory import allocated_by
 

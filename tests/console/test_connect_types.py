@@ -6,11 +6,11 @@ import json
 import pytest
 
 from ottla.common.records.record import Record
-from ottla.search.connect_types import MAX_VALUES, readable_payload
-from ottla.search.decoding import Decoder
-from ottla.search.errors import Unexaminable
-from ottla.search.fields import FieldPath, Fields
-from ottla.search.filtering import RecordFilter
+from ottla.toolkit.search.connect_types import MAX_VALUES, readable_payload
+from ottla.toolkit.search.decoding import Decoder
+from ottla.toolkit.search.errors import Unexaminable
+from ottla.toolkit.search.fields import FieldPath, Fields
+from ottla.toolkit.search.filtering import RecordFilter
 
 DATE = {"type": "int32", "name": "io.debezium.time.Date"}
 VARIABLE = {"type": "struct", "name": "io.debezium.data.VariableScaleDecimal"}

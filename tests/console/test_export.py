@@ -13,11 +13,11 @@ import pytest
 from ottla.client import ProducerSettings, sync
 from ottla.client.registry import RegistryClient, Schema
 from ottla.common.schemas.wire import frame
-from ottla.search import fetching
 from ottla.server.console.app import Console
 from ottla.server.console.pages import export
 from ottla.server.console.pages.export import csv_line
 from ottla.server.console.settings import ConsoleSettings
+from ottla.toolkit.search import fetching
 from tests.console.support import PATIENT, visiting, with_registry
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA

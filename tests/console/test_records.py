@@ -13,12 +13,12 @@ from ottla.common.protocol.internal.consumer_protocol import ConsumerProtocolAss
 from ottla.common.protocol.internal.framing import encode_coordinator_key, encode_versioned
 from ottla.common.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue, MemberMetadata
 from ottla.common.records.record import Record
-from ottla.search import fetching
-from ottla.search.decoding import Decoder, decoder_for
 from ottla.server.console.app import Console
 from ottla.server.console.pages import selection
 from ottla.server.console.queries import browsing
 from ottla.server.console.settings import ConsoleSettings
+from ottla.toolkit.search import fetching
+from ottla.toolkit.search.decoding import Decoder, decoder_for
 from tests.console.support import rows, text_of, values, visiting
 
 

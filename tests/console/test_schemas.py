@@ -11,9 +11,9 @@ from ottla.client.registry import RecordDecoder, Reference, RegistryClient, Sche
 from ottla.common.records.record import Record
 from ottla.common.schemas import extra
 from ottla.common.schemas.wire import frame, frame_in_header
-from ottla.search import decoding
 from ottla.server.console.settings import RegistryTarget
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.search import decoding
 from tests.console.support import rows, text_of, values, visiting, with_registry
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA, refused

@@ -17,7 +17,8 @@ from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from ottla.errors import OffsetOutOfRange
-from ottla.tables import ranges, read_topic
+from ottla.tables import read_topic
+from ottla.toolkit.tables import ranges
 from tests.interop.brokers import ROOT
 from tests.support.polling import wait_until
 from tests.support.registry import standalone_registry

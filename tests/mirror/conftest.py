@@ -1,7 +1,7 @@
 import pytest
 
-from ottla.mirror import copier, pump
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.mirror import copier, pump
 from tests.cli.harness import Ottla
 from tests.mirror.harness import UNVERIFIED, Pair
 
@@ -15,8 +15,8 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr(pump, "MAX_WAIT_MS", 10)
     monkeypatch.setattr(pump, "LINGER_SECONDS", 0.005)
     monkeypatch.setattr(pump, "REPORT_SECONDS", 0.03)
-    monkeypatch.setattr("ottla.mirror.status.CATCH_UP_SECONDS", 0)
-    monkeypatch.setattr("ottla.mirror.side.PROBE_WAIT_MS", 10)
+    monkeypatch.setattr("ottla.toolkit.mirror.status.CATCH_UP_SECONDS", 0)
+    monkeypatch.setattr("ottla.toolkit.mirror.side.PROBE_WAIT_MS", 10)
     monkeypatch.setattr("ottla.cli.commands.mirror.LOST_SOURCE_SECONDS", 90)  # a slow source must not count as lost
 
 

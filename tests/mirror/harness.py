@@ -12,10 +12,10 @@ from ottla.common.protocol.messages.write_txn_markers import (
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
-from ottla.mirror.copier import Copier
-from ottla.mirror.model import Messages, Selection
-from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+from ottla.toolkit.mirror.copier import Copier
+from ottla.toolkit.mirror.model import Messages, Selection
+from ottla.toolkit.mirror.side import Side
 from tests.support.batches import batch
 from tests.support.polling import wait_until
 from tests.support.wire import broker_at, produce_request

@@ -28,13 +28,13 @@ from ottla.common.protocol.mirror_tag import MIRROR_TAG, find_payload
 from ottla.common.protocol.schema import UnknownTag
 from ottla.common.records.batch import stamp
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.mirror.side import Copy, Side
 from ottla.model import EARLIEST_TIMESTAMP, FIRST_RESERVED_PRODUCER_ID
 from ottla.server.broker.metadata.change_mirrors import MirrorChange, decide_mirror_changes
 from ottla.server.broker.mirror import BATCHES_PER_STEP, append_copies
 from ottla.server.broker.runtime.time_slices import run_to_completion
 from ottla.testing.cluster import running_broker
 from ottla.testing.time_travel import OffsetClock
+from ottla.toolkit.mirror.side import Copy, Side
 from tests.dialects.jafka import harness as jafka
 from tests.metrics.harness import monitored, scrape
 from tests.mirror.harness import ORDERS, end_transaction

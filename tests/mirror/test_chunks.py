@@ -11,10 +11,10 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.common.protocol.mirror import CopiedPartition
 from ottla.common.records.batch import stamp
 from ottla.errors import GroupAuthorizationFailed
-from ottla.mirror import comparison, copier, groups, holes, producer_ids, promotion, pump, resume, side
-from ottla.mirror import settings as mirror_settings
-from ottla.mirror.model import wall_ms
 from ottla.model import TopicPartition
+from ottla.toolkit.mirror import comparison, copier, groups, holes, producer_ids, promotion, pump, resume, side
+from ottla.toolkit.mirror import settings as mirror_settings
+from ottla.toolkit.mirror.model import wall_ms
 from tests.mirror.harness import append, commit, committed, settings, values
 from tests.support.batches import batch
 

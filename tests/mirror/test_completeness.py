@@ -6,10 +6,10 @@ import pytest
 
 from ottla.client import sync
 from ottla.errors import RequestTimedOut
-from ottla.mirror import copier, promotion, status
-from ottla.mirror.model import wall_ms
-from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.mirror import copier, promotion, status
+from ottla.toolkit.mirror.model import wall_ms
+from ottla.toolkit.mirror.side import Side
 from tests.mirror.harness import Pair, append, commit, trim
 from tests.support.polling import wait_until
 
@@ -268,7 +268,7 @@ def test_status_fails_if_it_may_not_check_the_groups(orders):
 
 
 def test_status_fails_for_a_group_that_a_running_copier_leaves_out(orders, monkeypatch):
-    monkeypatch.setattr("ottla.mirror.status.GROUP_CATCH_UP_SECONDS", 0)
+    monkeypatch.setattr("ottla.toolkit.mirror.status.GROUP_CATCH_UP_SECONDS", 0)
     commit(orders.source, "billing", 1)
     with orders.following(excluded_groups=["billing"]):
         orders.wait_until_identical()

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client.requests import single_fetch as fetch
 from ottla.errors import KafkaStorageError
-from ottla.mirror import pump, side
+from ottla.toolkit.mirror import pump, side
 from tests.mirror.harness import append, bounds, replace_segment, trim, values
 from tests.support.polling import wait_until
 

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 import pytest
 
 from ottla.client.requests.single_fetch import send_fetch
-from ottla.mirror import copier, pump
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.mirror import copier, pump
 from tests.mirror.harness import Pair, append, bounds, end_transaction, settings, transact, trim, values
 from tests.support.polling import wait_until
 

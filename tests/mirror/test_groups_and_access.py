@@ -12,12 +12,12 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.groups import Groups
 from ottla.client.admin.users import QuotaEntity
 from ottla.client.group.offsets import OffsetAndMetadata
-from ottla.mirror.access import AccessCopier
-from ottla.mirror.model import Selection
-from ottla.mirror.pump import Pump
-from ottla.mirror.settings import copy_settings
-from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.mirror.access import AccessCopier
+from ottla.toolkit.mirror.model import Selection
+from ottla.toolkit.mirror.pump import Pump
+from ottla.toolkit.mirror.settings import copy_settings
+from ottla.toolkit.mirror.side import Side
 from tests.mirror.harness import ORDERS, Pair, commit, committed, settings
 from tests.support.acls import AS_SUPER_USER, AUTHORIZER
 from tests.support.polling import until, wait_until

@@ -9,7 +9,7 @@ from ottla.common.records.batch import split_batches, stamp
 from ottla.common.records.builder import empty_batch
 from ottla.common.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.errors import CorruptMessage, UnsupportedVersion
-from ottla.mirror import promotion, side
+from ottla.toolkit.mirror import promotion, side
 from tests.mirror.harness import (
     COMPACTED,
     append,

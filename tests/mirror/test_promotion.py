@@ -6,10 +6,10 @@ import pytest
 
 from ottla.client import ProducerSettings, sync
 from ottla.errors import PolicyViolation, RequestTimedOut
-from ottla.mirror import promotion
-from ottla.mirror.side import Side
 from ottla.server.registry.ids import MIN_GAP
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.mirror import promotion
+from ottla.toolkit.mirror.side import Side
 from tests.mirror.harness import Pair, append, commit, committed, settings, transact, values
 from tests.support.registry import Api, avro
 
@@ -67,7 +67,7 @@ def test_a_pattern_that_matches_no_topic_is_refused(orders):
 
 
 def test_a_new_producer_is_not_taken_for_one_of_the_source(pair, monkeypatch):
-    monkeypatch.setattr("ottla.mirror.copier.PATIENCE_SECONDS", 20)
+    monkeypatch.setattr("ottla.toolkit.mirror.copier.PATIENCE_SECONDS", 20)
     pair.source.create_topic("orders", 1)
     send(pair.source, b"old")
     pair.copy()

@@ -17,8 +17,8 @@ from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.common.config.mirror_mark import COPYING, MirrorMark
 from ottla.errors import UnknownServerError
-from ottla.mirror.side import Side
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.toolkit.mirror.side import Side
 from tests.mirror.harness import ORDERS, commit, transact
 
 LOGS = TopicPartition("logs", 0)
@@ -167,7 +167,9 @@ def prepare_an_emergency(pair):
 
 @pytest.fixture(params=[prepare_a_switch, prepare_an_emergency], ids=["switch", "emergency"])
 def sweep(request, orders, monkeypatch):
-    monkeypatch.setattr("ottla.mirror.side.TOPICS_PER_REQUEST", 1)  # each topic's mark changes in a step of its own
+    monkeypatch.setattr(
+        "ottla.toolkit.mirror.side.TOPICS_PER_REQUEST", 1
+    )  # each topic's mark changes in a step of its own
     orders.source.create_topic("logs", 1)
     orders.source.produce("logs", "first")
     words, expected = request.param(orders)

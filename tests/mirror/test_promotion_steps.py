@@ -8,11 +8,11 @@ import pytest
 
 from ottla.client.admin import Admin
 from ottla.errors import InvalidUpdateVersion, NotLeaderOrFollower
-from ottla.mirror import comparison, groups, promotion
-from ottla.mirror.model import Messages, Selection
-from ottla.mirror.promotion import Promotion
-from ottla.mirror.side import Side
 from ottla.model import IsolationLevel
+from ottla.toolkit.mirror import comparison, groups, promotion
+from ottla.toolkit.mirror.model import Messages, Selection
+from ottla.toolkit.mirror.promotion import Promotion
+from ottla.toolkit.mirror.side import Side
 from tests.mirror.harness import ORDERS, append, commit, committed, settings, transact, trim, values
 
 

@@ -8,9 +8,9 @@ from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import PolicyViolation
-from ottla.mirror.settings import copy_settings, failures_of
-from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.mirror.settings import copy_settings, failures_of
+from ottla.toolkit.mirror.side import Side
 from tests.mirror.harness import Pair, commit, committed, settings, values
 
 TOPIC = ConfigResource.topic("orders")

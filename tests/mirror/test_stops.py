@@ -11,10 +11,10 @@ from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.common.records.batch import stamp
 from ottla.common.records.builder import empty_batch
-from ottla.mirror import copier, pump, resume
-from ottla.mirror.model import MirrorError, wall_ms
-from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.mirror import copier, pump, resume
+from ottla.toolkit.mirror.model import MirrorError, wall_ms
+from ottla.toolkit.mirror.side import Side
 from tests.cli.harness import DEAD
 from tests.mirror.harness import (
     COMPACTED,

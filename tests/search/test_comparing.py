@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from ottla.search.conditions import FieldFilter
-from ottla.search.errors import SearchError
-from ottla.search.fields import Fields
-from ottla.search.parts import Part
+from ottla.toolkit.search.conditions import FieldFilter
+from ottla.toolkit.search.errors import SearchError
+from ottla.toolkit.search.fields import Fields
+from ottla.toolkit.search.parts import Part
 
 VALUE = (
     rb'{"id": 9007199254740993, "customer": {"name": "M\u00fcller", "age": 30, "vip": true, "fax": null}, "zip": "042",'

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.client import Admin, TopicPartition
 from ottla.errors import OffsetOutOfRange, RequestTimedOut
-from ottla.search import fetching
+from ottla.toolkit.search import fetching
 from tests.support.empty_fetches import withhold_records
 
 PARTITION = TopicPartition("t", 0)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.search.matching import TextFilter
+from ottla.toolkit.search.matching import TextFilter
 
 RECORD = rb'{"id":7, "name":"M\u00fcller \ud83d\ude00","url":"a\/b","tags":[1,2],"path":"C:\\new"}'
 

@@ -7,12 +7,12 @@ import msgpack
 import pytest
 
 from ottla.common.records.record import Record
-from ottla.search import connect_types, fields, wrappers
-from ottla.search.decoding import Decoder
-from ottla.search.errors import Unexaminable
-from ottla.search.fields import Fields
-from ottla.search.filtering import RecordFilter
-from ottla.search.parts import Part
+from ottla.toolkit.search import connect_types, fields, wrappers
+from ottla.toolkit.search.decoding import Decoder
+from ottla.toolkit.search.errors import Unexaminable
+from ottla.toolkit.search.fields import Fields
+from ottla.toolkit.search.filtering import RecordFilter
+from ottla.toolkit.search.parts import Part
 
 DEEP = b"[" * 1_000_000 + b"]" * 1_000_000
 DATES = {"type": "array", "items": {"name": "io.debezium.time.Date"}}

@@ -6,11 +6,11 @@ import pytest
 from ottla.client import sync
 from ottla.common.inputs.doubts import Doubts
 from ottla.tables import read_topic
-from ottla.tables.printing import json_texts
-from ottla.tables.queries import sql
-from ottla.tables.queries.topics import QueryTopics, Selection
-from ottla.tables.sampling import ScanOptions
-from ottla.tables.scan import TopicScan
+from ottla.toolkit.tables.printing import json_texts
+from ottla.toolkit.tables.queries import sql
+from ottla.toolkit.tables.queries.topics import QueryTopics, Selection
+from ottla.toolkit.tables.sampling import ScanOptions
+from ottla.toolkit.tables.scan import TopicScan
 
 
 @pytest.fixture

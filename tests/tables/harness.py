@@ -4,10 +4,10 @@ import json
 
 from ottla.common.records.record import Record
 from ottla.model import TopicPartition
-from ottla.tables.ranges import RecordChunk
-from ottla.tables.sampling import ScanOptions
-from ottla.tables.scan import TopicScan
-from ottla.tables.topic import TopicTable
+from ottla.toolkit.tables.ranges import RecordChunk
+from ottla.toolkit.tables.sampling import ScanOptions
+from ottla.toolkit.tables.scan import TopicScan
+from ottla.toolkit.tables.topic import TopicTable
 
 PARTITION = TopicPartition("t", 0)
 

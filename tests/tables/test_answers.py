@@ -12,7 +12,7 @@ import pyarrow as pa
 import pytest
 
 from ottla.tables import RecordMismatch, TableError, TopicTable
-from ottla.tables.columns import JSON, MAP
+from ottla.toolkit.tables.columns import JSON, MAP
 from tests.tables.harness import Topic, hidden
 
 pytestmark = pytest.mark.slow

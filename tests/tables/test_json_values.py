@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 
 from ottla.common.records.record import Record
 from ottla.tables import RecordMismatch, TableError
-from ottla.tables.columns import JSON, NO_FIELDS, ReadAs, leaves_of, replaced
-from ottla.tables.formats import json_values
-from ottla.tables.formats.decoding import PartDecoder
-from ottla.tables.printing import json_texts
+from ottla.toolkit.tables.columns import JSON, NO_FIELDS, ReadAs, leaves_of, replaced
+from ottla.toolkit.tables.formats import json_values
+from ottla.toolkit.tables.formats.decoding import PartDecoder
+from ottla.toolkit.tables.printing import json_texts
 
 
 def decode(texts, kind=None):

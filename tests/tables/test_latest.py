@@ -6,8 +6,9 @@ import pytest
 
 from ottla.client import sync
 from ottla.common.records.record import Record
-from ottla.tables import TableError, latest, read_topic
-from ottla.tables.ranges import RecordChunk
+from ottla.tables import TableError, read_topic
+from ottla.toolkit.tables import latest
+from ottla.toolkit.tables.ranges import RecordChunk
 
 
 def latest_values(*records):

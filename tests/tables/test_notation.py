@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 
 from ottla.tables import RecordMismatch, TableError
-from ottla.tables.notation import Notation, checked_formats
+from ottla.toolkit.tables.notation import Notation, checked_formats
 from tests.tables.harness import Topic, hidden
 
 

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.search.spreadsheets import FormulaGuard, without_formulas
-from ottla.tables.csv_text import csv_bytes, csv_lines
-from ottla.tables.printing import json_texts
+from ottla.toolkit.search.spreadsheets import FormulaGuard, without_formulas
+from ottla.toolkit.tables.csv_text import csv_bytes, csv_lines
+from ottla.toolkit.tables.printing import json_texts
 
 FLOATS = (
     st.floats(allow_nan=False, allow_infinity=False)

@@ -20,8 +20,9 @@ from pyarrow import parquet
 from ottla.client import ClusterSettings, ProducerSettings, TopicPartition, sync
 from ottla.client.consumer import open_transactions
 from ottla.errors import OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
-from ottla.search import fetching
-from ottla.tables import RecordMismatch, TableError, ranges, read_topic
+from ottla.tables import RecordMismatch, TableError, read_topic
+from ottla.toolkit.search import fetching
+from ottla.toolkit.tables import ranges
 from tests.support.empty_fetches import withhold_records
 
 RECORD_COLUMNS = ["_partition", "_offset", "_timestamp", "_key", "_headers", "_tombstone"]

@@ -12,7 +12,7 @@ from ottla.client import sync
 from ottla.client.registry import RegistryClient, RegistrySettings, RegistryUnavailable, Schema
 from ottla.common.schemas.wire import frame, frame_in_header
 from ottla.tables import RecordMismatch, TableError, read_topic
-from ottla.tables.columns import JSON
+from ottla.toolkit.tables.columns import JSON
 from tests.cli.harness import Ottla
 
 NOON = datetime(2026, 5, 4, 12, tzinfo=UTC)

@@ -6,10 +6,10 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from ottla.tables import sparse
-from ottla.tables.columns import JSON, MAP
-from ottla.tables.formats import decoding
-from ottla.tables.printing import json_texts
+from ottla.toolkit.tables import sparse
+from ottla.toolkit.tables.columns import JSON, MAP
+from ottla.toolkit.tables.formats import decoding
+from ottla.toolkit.tables.printing import json_texts
 from tests.tables.harness import Topic, hidden
 
 pytestmark = pytest.mark.slow

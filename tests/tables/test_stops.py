@@ -6,8 +6,8 @@ import pyarrow as pa
 import pytest
 
 from ottla.tables import TableError
-from ottla.tables.columns import MAP
-from ottla.tables.queries.words import Words
+from ottla.toolkit.tables.columns import MAP
+from ottla.toolkit.tables.queries.words import Words
 from tests.tables.harness import Topic, cells, hidden
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ import duckdb
 import pyarrow as pa
 import pytest
 
-from ottla.tables.printing import json_texts
+from ottla.toolkit.tables.printing import json_texts
 from tests.tables.harness import Topic, hidden
 
 

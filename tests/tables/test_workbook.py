@@ -8,8 +8,9 @@ import openpyxl
 import pyarrow as pa
 import pytest
 
-from ottla.tables import TableError, workbook
-from ottla.tables.columns import JSON
+from ottla.tables import TableError
+from ottla.toolkit.tables import workbook
+from ottla.toolkit.tables.columns import JSON
 
 
 def sheet_of(columns, warn=lambda text: None):

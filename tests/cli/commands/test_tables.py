@@ -17,7 +17,7 @@ from pyarrow import parquet
 from ottla.client import ProducerSettings, sync
 from ottla.client.registry import Schema
 from ottla.common.schemas.wire import frame
-from ottla.tables import ranges
+from ottla.toolkit.tables import ranges
 from tests.cli.harness import DEAD, Ottla
 from tests.client.registry.scripted import scripted_registry
 from tests.support.polling import wait_until

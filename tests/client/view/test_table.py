@@ -7,8 +7,8 @@ from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.view.table import Table
 from ottla.common.records.record import Record
 from ottla.model import TopicPartition
-from ottla.tables.latest import latest_of
-from ottla.tables.ranges import RecordChunk
+from ottla.toolkit.tables.latest import latest_of
+from ottla.toolkit.tables.ranges import RecordChunk
 from tests.support.memory import allocated_by
 
 KEYS = st.sampled_from([b"a", b"b", None])

@@ -9,9 +9,9 @@ from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import DONE, count_text, print_json, run_blocking, say, warn
 from ottla.cli.common.table_files import checked_format, overwrite_option, until_stopped, write_table
 from ottla.cli.common.tables import Topics, table_options
-lazy from ottla.tables.doubtful_text import DoubtfulText
-lazy from ottla.tables.scan import TopicScan
-lazy from ottla.tables.topic import TopicTable
+lazy from ottla.toolkit.tables.doubtful_text import DoubtfulText
+lazy from ottla.toolkit.tables.scan import TopicScan
+lazy from ottla.toolkit.tables.topic import TopicTable
 
 
 @click.command(

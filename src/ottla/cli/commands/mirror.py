@@ -29,11 +29,12 @@ from ottla.cli.common.progress import Progress, progress_bar
 from ottla.common.config.mirror_mark import COPYING
 from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError
-from ottla.mirror.comparison import describe
-from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable
-from ottla.mirror.promotion import QUIET_SECONDS, Incomplete, Promoted, Promotion
-from ottla.mirror.side import Side
-from ottla.mirror.status import (
+from ottla.model import TopicPartition
+from ottla.toolkit.mirror.comparison import describe
+from ottla.toolkit.mirror.model import Messages, MirrorError, Selection, SourceUnreachable
+from ottla.toolkit.mirror.promotion import QUIET_SECONDS, Incomplete, Promoted, Promotion
+from ottla.toolkit.mirror.side import Side
+from ottla.toolkit.mirror.status import (
     IDLE,
     UNVERIFIED,
     PartitionStatus,
@@ -42,12 +43,11 @@ from ottla.mirror.status import (
     read_status,
     selected_mirrors,
 )
-from ottla.mirror.survey import Mirror, reach_source
-from ottla.mirror.users import missing_users_warning
-from ottla.model import TopicPartition
-lazy from ottla.mirror.copier import Copier, Summary
-lazy from ottla.mirror.losses import possible_losses, why_lost
-lazy from ottla.mirror.preview import Preview, preview
+from ottla.toolkit.mirror.survey import Mirror, reach_source
+from ottla.toolkit.mirror.users import missing_users_warning
+lazy from ottla.toolkit.mirror.copier import Copier, Summary
+lazy from ottla.toolkit.mirror.losses import possible_losses, why_lost
+lazy from ottla.toolkit.mirror.preview import Preview, preview
 
 LOST_SOURCE_SECONDS: Final = 5.0
 """How long `status` and `promote --force` wait for a source that may be lost."""

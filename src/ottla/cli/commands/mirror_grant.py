@@ -10,8 +10,8 @@ from ottla.cli.common.options import bootstrap_option, cluster_settings, example
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_line, run, say
 from ottla.client.admin.configs import ConfigResource
 from ottla.errors import KafkaError, SecurityDisabled
-from ottla.mirror.permissions import SOURCE, TARGET, needed_acls
-from ottla.mirror.side import Side
+from ottla.toolkit.mirror.permissions import SOURCE, TARGET, needed_acls
+from ottla.toolkit.mirror.side import Side
 lazy from ottla.cli.commands.acls import ALLOW_EVERYONE, acl_fields, acl_sentence
 lazy from ottla.client.admin.rules import parse_principal
 

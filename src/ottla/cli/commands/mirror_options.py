@@ -15,8 +15,8 @@ from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterS
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.common.config.properties import read_properties, syntax_warnings
 from ottla.common.config.values import ConfigError
-from ottla.mirror.model import ACLS, GROUPS, QUOTAS, Selection
-from ottla.mirror.side import Side
+from ottla.toolkit.mirror.model import ACLS, GROUPS, QUOTAS, Selection
+from ottla.toolkit.mirror.side import Side
 
 _DEFAULTS = ClusterSettings(
     connection=ConnectionSettings(client_id="ottla-mirror", connect_timeout_ms=5_000),

@@ -19,10 +19,10 @@ from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.cli.common.table_files import checked_format, overwrite_option, until_stopped, write_table
 from ottla.cli.common.tables import Topics, require_tables, table_errors, table_options
 lazy from ottla.cli.common.rows import print_csv, print_json_lines, print_rows, report_guarded
-lazy from ottla.search.spreadsheets import FormulaGuard
-lazy from ottla.tables.queries import sql as engine
-lazy from ottla.tables.queries.statements import tokens_of
-lazy from ottla.tables.ranges import show_progress
+lazy from ottla.toolkit.search.spreadsheets import FormulaGuard
+lazy from ottla.toolkit.tables.queries import sql as engine
+lazy from ottla.toolkit.tables.queries.statements import tokens_of
+lazy from ottla.toolkit.tables.ranges import show_progress
 
 type _Result = tuple[pa.Schema, Iterable[pa.RecordBatch]]
 

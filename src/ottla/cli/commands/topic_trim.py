@@ -24,7 +24,7 @@ lazy from ottla.cli.common.dry_runs import end_dry_run, require_api, topic_denia
 lazy from ottla.client.admin.impact import Impact, impact_of_trim
 lazy from ottla.client.admin.rules import trim_refusal
 lazy from ottla.client.requests.positions import TRIM, Anchor, check_one_offset, resolve
-lazy from ottla.search.fetching import log_ranges
+lazy from ottla.toolkit.search.fetching import log_ranges
 
 
 @click.command(

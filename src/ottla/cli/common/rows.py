@@ -13,9 +13,9 @@ lazy from rich.cells import cell_len
 
 from ottla.cli.common.escaping import escape, escape_json
 from ottla.cli.common.output import TABLE_PAGE_ROWS, count_text, print_table, say, warn
-from ottla.search.spreadsheets import FormulaGuard
-from ottla.tables.csv_text import csv_bytes, csv_header, csv_lines
-from ottla.tables.printing import cell_texts, joined, json_array
+from ottla.toolkit.search.spreadsheets import FormulaGuard
+from ottla.toolkit.tables.csv_text import csv_bytes, csv_header, csv_lines
+from ottla.toolkit.tables.printing import cell_texts, joined, json_array
 
 FOLDED_WIDTH: Final = 32
 """A wider column may be folded to this width to make room for others. A timestamp fits."""

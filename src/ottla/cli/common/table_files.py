@@ -12,10 +12,10 @@ from ottla.cli.common.signals import StopSignals
 from ottla.cli.common.tables import require_tables, table_errors
 from ottla.common.system.whole_files import replacing
 lazy from ottla.cli.common.rows import report_guarded
-lazy from ottla.search.spreadsheets import FormulaGuard
-lazy from ottla.tables.csv_text import csv_bytes, csv_header, csv_lines
-lazy from ottla.tables.topic import parquet_writer
-lazy from ottla.tables.workbook import write_workbook
+lazy from ottla.toolkit.search.spreadsheets import FormulaGuard
+lazy from ottla.toolkit.tables.csv_text import csv_bytes, csv_header, csv_lines
+lazy from ottla.toolkit.tables.topic import parquet_writer
+lazy from ottla.toolkit.tables.workbook import write_workbook
 
 _FORMATS: Final = ("parquet", "csv", "xlsx")
 _OTHER_FORMATS: Final = frozenset(

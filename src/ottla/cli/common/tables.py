@@ -31,16 +31,16 @@ lazy from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 lazy from ottla.client.sync import Admin
 lazy from ottla.common.schemas.extra import MissingExtra
 lazy from ottla.common.schemas.model import InvalidSchema
-lazy from ottla.tables.choosing import parse_type
-lazy from ottla.tables.errors import RecordMismatch, TableError, Unfit, UnknownPolicy
-lazy from ottla.tables.extra import require_extra
-lazy from ottla.tables.formats.protobuf import ProtobufReader
-lazy from ottla.tables.formats.readers import FormatReader
-lazy from ottla.tables.notation import Notation, checked_formats
-lazy from ottla.tables.queries.topics import QueryTopics, Selection
-lazy from ottla.tables.ranges import TopicSource
-lazy from ottla.tables.sampling import ScanOptions
-lazy from ottla.tables.scan import TopicScan
+lazy from ottla.toolkit.tables.choosing import parse_type
+lazy from ottla.toolkit.tables.errors import RecordMismatch, TableError, Unfit, UnknownPolicy
+lazy from ottla.toolkit.tables.extra import require_extra
+lazy from ottla.toolkit.tables.formats.protobuf import ProtobufReader
+lazy from ottla.toolkit.tables.formats.readers import FormatReader
+lazy from ottla.toolkit.tables.notation import Notation, checked_formats
+lazy from ottla.toolkit.tables.queries.topics import QueryTopics, Selection
+lazy from ottla.toolkit.tables.ranges import TopicSource
+lazy from ottla.toolkit.tables.sampling import ScanOptions
+lazy from ottla.toolkit.tables.scan import TopicScan
 
 _FORMAT: Final = click.Choice(["auto", "json", "connect", "registry", "text", "bytes"])
 _UNPARSED_STRING: Final = re.compile(r"expected (int|double|decimal|date|timestamp).*, got '.*\d|Failed to parse")

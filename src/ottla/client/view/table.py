@@ -2,7 +2,7 @@
 
 Within a partition, the record that was read last is the latest. But a key can be in several partitions, and those are
 read in no particular order. Between partitions, the later timestamp counts, and after that the higher partition.
-`tables/latest.py` has the same rule in SQL, and a test compares the two.
+`toolkit/tables/latest.py` has the same rule in SQL, and a test compares the two.
 
 So the table remembers more than the values:
 

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from ottla.client.worker.letters import letter_format
 from ottla.common.records.record import Record
-from ottla.search.parts import CONTROL_CHARACTER, as_integer
 from ottla.server.console.formats import PREVIEW_BYTES
+from ottla.toolkit.search.parts import CONTROL_CHARACTER, as_integer
 
 _ERROR_HEADERS: Final = {
     letter_format.ORIGIN: [letter_format.ERROR],

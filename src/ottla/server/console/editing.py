@@ -11,11 +11,11 @@ from typing import Final
 from ottla.common.inputs.doubts import Doubts, only_warning
 from ottla.common.records.record import Headers
 from ottla.common.schemas.wire import unframe
-from ottla.search.parts import MESSAGE_PACK, Part, as_text
-from ottla.search.wrappers import json_as_message_pack
 from ottla.server.console.formats import content, size
 from ottla.server.console.forms import parse_pairs
 from ottla.server.console.queries.writing import ChosenSchema
+from ottla.toolkit.search.parts import MESSAGE_PACK, Part, as_text
+from ottla.toolkit.search.wrappers import json_as_message_pack
 
 ENCODINGS: Final = ("text", "hex", "base64")
 MAX_EDITED_BYTES: Final = 64 * 1024

@@ -5,7 +5,7 @@ import re
 from typing import Final, NamedTuple
 
 from ottla.common.inputs.times import format_time
-from ottla.search.parts import CONTROL_CHARACTER, ENVELOPE, MESSAGE_PACK, Part, as_integer, as_text
+from ottla.toolkit.search.parts import CONTROL_CHARACTER, ENVELOPE, MESSAGE_PACK, Part, as_integer, as_text
 
 UNKNOWN: Final = "–"
 PREVIEW_BYTES: Final = 240

@@ -8,7 +8,7 @@ from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.common.inputs.doubts import Doubt, Refusal
 from ottla.common.inputs.times import InvalidTime
 from ottla.common.protocol.primitives import EncodeError
-from ottla.search.errors import SearchError
+from ottla.toolkit.search.errors import SearchError
 
 
 class Rejected(Exception):

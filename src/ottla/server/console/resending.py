@@ -27,12 +27,12 @@ from ottla.common.inputs.wording import count_text
 from ottla.common.records.record import Record
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError, MessageTooLarge, RecordListTooLarge
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.search.decoding import Decoder, lacks_schema
-from ottla.search.fetching import Ranges, count, log_ranges, read_ranges
-from ottla.search.unexamined import Unexamined
 from ottla.server.console.problems import EXPECTED, PageProblem, Rejected, explain
 from ottla.server.console.queries.browsing import RecordRow, Search, examine_all, row_of
 from ottla.server.console.queries.letters import Replayed
+from ottla.toolkit.search.decoding import Decoder, lacks_schema
+from ottla.toolkit.search.fetching import Ranges, count, log_ranges, read_ranges
+from ottla.toolkit.search.unexamined import Unexamined
 
 _log = logging.getLogger("ottla.server.console")
 

@@ -14,13 +14,13 @@ from ottla._version import __version__
 from ottla.client.admin.health import ClusterHealth
 from ottla.client.admin.unread import certainly_missed, describe_partial_count
 from ottla.client.registry.client import RegistryClient
-from ottla.search.parts import schema_format
 from ottla.server.console import formats
 from ottla.server.console.problems import Rejected
 from ottla.server.console.queries.health import findings_in
 from ottla.server.console.queries.registry import registry_client
 from ottla.server.console.sessions import Sessions, VisitorSession
 from ottla.server.console.settings import ConsoleSettings
+from ottla.toolkit.search.parts import schema_format
 
 MAX_FIELDS: Final = 50
 MAX_NOTICE: Final = 250

@@ -34,8 +34,8 @@ lazy from ottla.cli.common.schema_registry import registry_client
 lazy from ottla.client.consumer.fetch_settings import FetchSettings
 lazy from ottla.client.group.membership import GroupSettings
 lazy from ottla.common.config.offset_reset import OffsetReset
-lazy from ottla.search.errors import SearchError
-lazy from ottla.search.filtering import RecordFilter
+lazy from ottla.toolkit.search.errors import SearchError
+lazy from ottla.toolkit.search.filtering import RecordFilter
 
 COMMIT_INTERVAL_MS: Final = 1000
 DEFAULT_POSITIONS: Final = {Anchor.START: "earliest", Anchor.END: "latest", Anchor.TIME: "by_duration:PT0S"}

@@ -13,8 +13,8 @@ from ottla.common.inputs.json_lines import Explained, json_field
 from ottla.common.records.record import Headers, Record
 from ottla.common.schemas.model import InvalidValue, SchemaType
 from ottla.model import TopicPartition
-from ottla.search.decoding import may_name_schema
-from ottla.search.parts import Part
+from ottla.toolkit.search.decoding import may_name_schema
+from ottla.toolkit.search.parts import Part
 lazy from ottla.cli.common.local_proto import LocalMessage
 
 MAX_WARNINGS: Final = 100

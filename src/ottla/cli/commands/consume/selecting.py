@@ -9,12 +9,12 @@ from ottla.cli.common.output import FAILED, Refused, count_text, say_error, warn
 from ottla.common.inputs.doubts import Doubt, doubt
 from ottla.common.records.record import Record
 from ottla.model import TopicPartition
-from ottla.search.errors import Unexaminable
-from ottla.search.unexamined import Unexamined, UnexaminedRecord
+from ottla.toolkit.search.errors import Unexaminable
+from ottla.toolkit.search.unexamined import Unexamined, UnexaminedRecord
 lazy from ottla.cli.commands.consume.decoding import SchemaDecoder
-lazy from ottla.search.decoding import Decoder, decoder_for, may_name_schema
-lazy from ottla.search.fields import Fields
-lazy from ottla.search.filtering import RecordFilter
+lazy from ottla.toolkit.search.decoding import Decoder, decoder_for, may_name_schema
+lazy from ottla.toolkit.search.fields import Fields
+lazy from ottla.toolkit.search.filtering import RecordFilter
 
 RECORDS_PER_YIELD: Final = 200
 

@@ -28,9 +28,9 @@ from ottla.common.config.values import INT64_MAX
 from ottla.common.inputs.times import ExactTime
 from ottla.common.inputs.wording import some
 from ottla.errors import InvalidTimestamp, KafkaError
-from ottla.mirror.model import wall_ms
-from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.toolkit.mirror.model import wall_ms
+from ottla.toolkit.mirror.side import Side
 
 POLL_SECONDS: Final = 1.0
 ROLL_AGAIN_SECONDS: Final = 20.0

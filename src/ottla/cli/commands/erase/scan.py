@@ -13,8 +13,8 @@ from ottla.client.requests.single_fetch import records_of
 from ottla.common.records.batch import RecordBatch
 from ottla.common.records.legacy import LegacyBatch, split_any
 from ottla.errors import CorruptMessage, OffsetOutOfRange
-from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition
+from ottla.toolkit.mirror.side import Side
 
 
 class Scan:

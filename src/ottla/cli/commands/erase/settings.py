@@ -30,8 +30,8 @@ from ottla.common.config.erasure_mark import (
 )
 from ottla.common.config.topic_settings import EAGER_COMPACTION
 from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, InvalidConfig, InvalidRequest, PolicyViolation
-from ottla.mirror.side import Side
 from ottla.model import NO_OFFSET, TopicPartition
+from ottla.toolkit.mirror.side import Side
 
 
 class SettingsForbidden(Refused):

@@ -44,7 +44,7 @@ lazy from ottla.cli.commands.produce.replay import Replayer
 lazy from ottla.cli.common.schema_registry import registry_client, registry_url
 lazy from ottla.cli.common.tables import require_tables
 lazy from ottla.client.registry.serializers import Encoding
-lazy from ottla.search.decoding import has_value_schema
+lazy from ottla.toolkit.search.decoding import has_value_schema
 
 SUBJECT_SECONDS: Final = 2.0
 """How long plain input waits to learn whether its topic has a schema."""

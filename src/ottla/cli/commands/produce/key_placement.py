@@ -22,7 +22,7 @@ from ottla.common.records.hashing import partition_for_key
 from ottla.common.schemas.json_text import shown
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.search.fetching import Ranges, log_ranges, read_ranges
+from ottla.toolkit.search.fetching import Ranges, log_ranges, read_ranges
 
 SAMPLED_OFFSETS: Final = 2000
 """At the start of the topic, and as many at its end. Each partition gets its share, but at least `MIN_OFFSETS`."""

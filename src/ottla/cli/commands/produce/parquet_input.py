@@ -22,13 +22,13 @@ from ottla.common.inputs.doubts import doubt, only_warning
 from ottla.common.inputs.mistakes import Mistake
 from ottla.common.inputs.times import IMPLAUSIBLE
 from ottla.common.schemas.wire import KEY_HEADER, VALUE_HEADER
-from ottla.tables.errors import Unfit
-from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RECORD_COLUMNS, RESERVED
-from ottla.tables.printing import Spelling, json_texts
-from ottla.tables.raw_bytes import Verdict, verdicts_on
-from ottla.tables.sparse import WithoutAbsentNames, ambiguous_fields, options_for
-from ottla.tables.topic import METADATA_KEY
-lazy from ottla.tables.spellings import spelling_for
+from ottla.toolkit.tables.errors import Unfit
+from ottla.toolkit.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RECORD_COLUMNS, RESERVED
+from ottla.toolkit.tables.printing import Spelling, json_texts
+from ottla.toolkit.tables.raw_bytes import Verdict, verdicts_on
+from ottla.toolkit.tables.sparse import WithoutAbsentNames, ambiguous_fields, options_for
+from ottla.toolkit.tables.topic import METADATA_KEY
+lazy from ottla.toolkit.tables.spellings import spelling_for
 
 BATCH_ROWS: Final = 1000
 BATCH_BYTES: Final = 4 * 1024 * 1024

@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 
 from ottla.common.inputs.doubts import doubt
 from ottla.common.inputs.mistakes import Mistake
-from ottla.tables.names import CHECK_COLUMNS, RESERVED
+from ottla.toolkit.tables.names import CHECK_COLUMNS, RESERVED
 
 
 def check_record_columns(source: str, columns: Collection[str], dropped: Sequence[str]) -> None:

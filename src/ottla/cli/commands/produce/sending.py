@@ -31,7 +31,7 @@ from ottla.errors import (
 lazy from ottla.acls import Operation
 lazy from ottla.cli.commands.produce.key_placement import KeyPlacement
 lazy from ottla.cli.common.dry_runs import topic_denials
-lazy from ottla.search.decoding import may_name_schema
+lazy from ottla.toolkit.search.decoding import may_name_schema
 
 AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0

@@ -23,17 +23,17 @@ from ottla.common.inputs.json_lines import json_lines
 from ottla.common.inputs.times import format_time
 from ottla.common.records.record import Record
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.search.decoding import BoundedDecoder, Decoder
-from ottla.search.errors import Unexaminable
-from ottla.search.fetching import Ranges
-from ottla.search.fields import Fields, spelled
-from ottla.search.parts import as_text
-from ottla.search.spreadsheets import without_formulas
-from ottla.search.unexamined import Unexamined
 from ottla.server.console.pages import selection
 from ottla.server.console.problems import EXPECTED, Rejected, explain
 from ottla.server.console.queries.browsing import Search, examine_all
 from ottla.server.console.visit import Visit
+from ottla.toolkit.search.decoding import BoundedDecoder, Decoder
+from ottla.toolkit.search.errors import Unexaminable
+from ottla.toolkit.search.fetching import Ranges
+from ottla.toolkit.search.fields import Fields, spelled
+from ottla.toolkit.search.parts import as_text
+from ottla.toolkit.search.spreadsheets import without_formulas
+from ottla.toolkit.search.unexamined import Unexamined
 
 _log = logging.getLogger("ottla.server.console")
 

@@ -14,9 +14,6 @@ from ottla.client.registry.errors import RegistryError
 from ottla.common.records.record import Headers, Record
 from ottla.common.schemas.model import InvalidSchema, InvalidValue
 from ottla.common.schemas.wire import frame
-from ottla.search.decoding import Decoder
-from ottla.search.parts import ENVELOPE, MESSAGE_PACK
-from ottla.search.sampling import Sample, sample_topic
 from ottla.server.console.editing import ENCODINGS, parse_bytes
 from ottla.server.console.forms import ANYWAY, Form, FormField, encode_fields, parse_pairs, run_form
 from ottla.server.console.pages import selection
@@ -24,6 +21,9 @@ from ottla.server.console.pages.topics import check_not_mirror
 from ottla.server.console.queries.writing import ChosenSchema, stored_schema, subject_schema
 from ottla.server.console.resending import PRODUCER
 from ottla.server.console.visit import Visit, parse_integer, url
+from ottla.toolkit.search.decoding import Decoder
+from ottla.toolkit.search.parts import ENVELOPE, MESSAGE_PACK
+from ottla.toolkit.search.sampling import Sample, sample_topic
 
 RAW: Final = "raw"
 MAX_EXAMPLES: Final = 50

@@ -18,12 +18,6 @@ from ottla.common.records.record import Headers, Record
 from ottla.common.schemas.model import SchemaType
 from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed, UnknownTopicOrPartition
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.search.decoding import Decoder, may_name_schema
-from ottla.search.errors import SearchError
-from ottla.search.fetching import Ranges, RecordRun, count, log_ranges
-from ottla.search.fields import MAX_COLUMNS, Fields, field_names
-from ottla.search.parts import Part, as_integer, schema_format
-from ottla.search.unexamined import Unexamined
 from ottla.server.console.cursors import CursorExpired
 from ottla.server.console.dead_letters import failure_of, has_evidence, is_another_record
 from ottla.server.console.formats import TEXT_BYTES, VIEWS, content
@@ -36,6 +30,12 @@ from ottla.server.console.queries.outcomes import Outcome, Outcomes, Write, find
 from ottla.server.console.queries.writing import stored_schema
 from ottla.server.console.tables import PAGE_ROWS
 from ottla.server.console.visit import Visit, url
+from ottla.toolkit.search.decoding import Decoder, may_name_schema
+from ottla.toolkit.search.errors import SearchError
+from ottla.toolkit.search.fetching import Ranges, RecordRun, count, log_ranges
+from ottla.toolkit.search.fields import MAX_COLUMNS, Fields, field_names
+from ottla.toolkit.search.parts import Part, as_integer, schema_format
+from ottla.toolkit.search.unexamined import Unexamined
 
 MAX_COPIED_BYTES: Final = 64 * 1024
 MAX_HEADERS: Final = 200

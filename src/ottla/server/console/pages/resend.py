@@ -10,9 +10,6 @@ from ottla.client.network.metadata import TopicInfo
 from ottla.common.inputs.doubts import doubt
 from ottla.common.records.record import Headers
 from ottla.model import IsolationLevel
-from ottla.search.decoding import may_name_schema
-from ottla.search.fetching import committed_ranges
-from ottla.search.parts import Part
 from ottla.server.console.editing import Editor, HeaderEditor, editor_for
 from ottla.server.console.forms import Form, FormField, InvalidFields, encode_fields, run_form
 from ottla.server.console.pages import produce, selection
@@ -24,6 +21,9 @@ from ottla.server.console.queries.outcomes import Outcome, Outcomes, find_outcom
 from ottla.server.console.queries.writing import stored_schema
 from ottla.server.console.resending import Phase, ResendPlan
 from ottla.server.console.visit import Visit, url
+from ottla.toolkit.search.decoding import may_name_schema
+from ottla.toolkit.search.fetching import committed_ranges
+from ottla.toolkit.search.parts import Part
 
 PATIENCE_SECONDS: Final = 1.0
 """How long a request waits for a job, so that a short one needs no page of progress."""

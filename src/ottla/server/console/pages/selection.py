@@ -13,15 +13,15 @@ from ottla.common.inputs.doubts import doubt, only_warning
 from ottla.common.schemas.extra import MissingExtra
 from ottla.errors import OffsetOutOfRange
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.search.decoding import Decoder, decoder_for, has_value_schema
-from ottla.search.fetching import Ranges, RecordRun, log_ranges, read_ranges
-from ottla.search.fields import parse_columns
-from ottla.search.filtering import RecordFilter
 from ottla.server.console.problems import Rejected
 from ottla.server.console.queries.browsing import Search
 from ottla.server.console.queries.partitions import Offsets
 from ottla.server.console.tables import PAGE_ROWS
 from ottla.server.console.visit import INT64_MAX, Visit, parse_integer
+from ottla.toolkit.search.decoding import Decoder, decoder_for, has_value_schema
+from ottla.toolkit.search.fetching import Ranges, RecordRun, log_ranges, read_ranges
+from ottla.toolkit.search.fields import parse_columns
+from ottla.toolkit.search.filtering import RecordFilter
 
 MAX_PARTITIONS: Final = 1000
 """How many partitions a page merges."""

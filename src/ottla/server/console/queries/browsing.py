@@ -26,16 +26,16 @@ from ottla.client.worker.letters.letter_format import is_letter, letter_id
 from ottla.common.records.record import Record
 from ottla.errors import RequestTimedOut
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.search.decoding import Decoder, lacks_schema
-from ottla.search.errors import Unexaminable
-from ottla.search.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, RecordRun, read_ranges
-from ottla.search.fields import FieldPath, Fields
-from ottla.search.filtering import RecordFilter
-from ottla.search.unexamined import Unexamined
 from ottla.server.console.dead_letters import Failure, failure_of
 from ottla.server.console.formats import PREVIEW_BYTES, ShownContent, preview_cell, preview_part
 from ottla.server.console.queries.letters import is_mark, is_receipt
 from ottla.server.console.queries.outcomes import Write
+from ottla.toolkit.search.decoding import Decoder, lacks_schema
+from ottla.toolkit.search.errors import Unexaminable
+from ottla.toolkit.search.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, RecordRun, read_ranges
+from ottla.toolkit.search.fields import FieldPath, Fields
+from ottla.toolkit.search.filtering import RecordFilter
+from ottla.toolkit.search.unexamined import Unexamined
 
 FIRST_WINDOW: Final = 8
 WINDOW_GROWTH: Final = 3

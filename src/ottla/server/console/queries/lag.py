@@ -11,7 +11,7 @@ from ottla.client.admin.unread import certainly_missed, measure_all_groups, meas
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
-from ottla.search.fetching import Ranges, read_ranges
+from ottla.toolkit.search.fetching import Ranges, read_ranges
 
 TIME_LAG_SECONDS: Final = 1.0
 

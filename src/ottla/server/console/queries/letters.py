@@ -16,7 +16,7 @@ from ottla.client.worker.replay_marks import NO_LETTER
 from ottla.common.records.record import Record
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.search.fetching import Ranges, committed_ranges, log_ranges, read_ranges
+from ottla.toolkit.search.fetching import Ranges, committed_ranges, log_ranges, read_ranges
 
 SEARCH_SECONDS: Final = 5.0
 """How long a page looks for one letter's receipt."""

@@ -19,7 +19,7 @@ from ottla.common.records.control import ControlType, control_type_of
 from ottla.common.records.reading import NO_LIMIT, Aborted
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.search.fetching import batches_in, fetch
+from ottla.toolkit.search.fetching import batches_in, fetch
 
 MAX_SECONDS: Final = 5.0
 

@@ -8,7 +8,7 @@ from ottla.client.registry.decoder import named_schema
 from ottla.common.records.record import Headers
 from ottla.common.schemas.json_text import load_value
 from ottla.common.schemas.model import ParsedSchema
-from ottla.search.parts import schema_format
+from ottla.toolkit.search.parts import schema_format
 lazy from ottla.common.schemas.examples import example_of
 
 

@@ -1,0 +1,1 @@
+"""Topics as Arrow tables, for `ottla sql`, `ottla export` and `ottla.tables`. See docs/design/tables.md."""
