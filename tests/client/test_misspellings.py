@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.client.config.misspellings import meant_property
+from ottla.toolkit.manage.misspellings import meant_property
 
 NAMES = json.loads((Path(__file__).parents[1] / "golden/client_properties.json").read_text())
 

@@ -2,7 +2,9 @@
 
 import pytest
 
-from ottla.client.requests.positions import (
+from ottla.common.inputs.doubts import Doubts
+from ottla.model import TopicPartition
+from ottla.toolkit.manage.positions import (
     END,
     READ_FROM,
     READ_UNTIL,
@@ -18,8 +20,6 @@ from ottla.client.requests.positions import (
     missed_starts,
     parse_position,
 )
-from ottla.common.inputs.doubts import Doubts
-from ottla.model import TopicPartition
 
 A0, A1, B0, B1 = (TopicPartition(topic, number) for topic in "ab" for number in range(2))
 NOW_MS = 1_800_000_000_000

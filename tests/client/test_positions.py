@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from ottla.client.requests.list_offsets import OffsetAndTimestamp
-from ottla.client.requests.positions import READ_FROM, RESET, parse_position, resolve
 from ottla.errors import NotLeaderOrFollower
 from ottla.model import TopicPartition
+from ottla.toolkit.manage.positions import READ_FROM, RESET, parse_position, resolve
 
 KEY = TopicPartition("orders", 0)
 LOG = range(10, 20)

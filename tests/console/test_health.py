@@ -223,7 +223,7 @@ async def test_a_broker_that_does_not_answer_is_shown_and_is_not_awaited_by_ever
         watch = HealthWatch(admin, clock)
         assert (await watch.read(is_refresh=False)).reports
         with monkeypatch.context() as patch:
-            patch.setattr("ottla.client.admin.health._ask", lambda *_: asyncio.Event().wait())
+            patch.setattr("ottla.toolkit.manage.health._ask", lambda *_: asyncio.Event().wait())
             patch.setattr("ottla.server.console.queries.health.MAX_SECONDS", 0.01)
             assert (await watch.read(is_refresh=False)).unanswered == {1: "no response within 0.01 s"}
         assert (await watch.read(is_refresh=False)).unanswered

@@ -8,10 +8,10 @@ import pytest
 
 from ottla.acls import Resource
 from ottla.client import Producer, ProducerSettings
-from ottla.client.admin.offset_reset import plan_reset
-from ottla.client.requests.positions import START
 from ottla.model import TopicPartition
 from ottla.server.console.app import ACTIONS
+from ottla.toolkit.manage.offset_reset import plan_reset
+from ottla.toolkit.manage.positions import START
 from tests.security.support import asynchronous
 from tests.support.acls import Needs, replace_acls, stored
 from tests.support.registry import WEIGHT, avro

@@ -3,8 +3,8 @@
 import pytest
 
 from ottla.client.registry import Schema
-from ottla.client.registry.diff import readable_text
 from ottla.common.schemas.json_text import InvalidJson, load_value
+from ottla.toolkit.manage.schema_diff import readable_text
 
 
 def nested(depth):

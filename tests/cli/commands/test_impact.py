@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import ProducerSettings, TopicPartition, sync
 from ottla.client.admin.configs import ConfigResource
-from ottla.client.admin.health import ClusterHealth
+from ottla.toolkit.manage.health import ClusterHealth
 from tests.cli.harness import Ottla
 from tests.console.support import confirm, submit, text_of, visiting
 
@@ -38,7 +38,7 @@ HARMFUL = [
 @pytest.fixture
 def admin(ottla_broker, monkeypatch):
     """The topic has 10 and 2 records of 200 KB. The required group `g` has read 3, and the group `plain` 1."""
-    monkeypatch.setattr("ottla.client.admin.impact.MAX_SECONDS", 60)
+    monkeypatch.setattr("ottla.toolkit.manage.impact.MAX_SECONDS", 60)
     ottla_broker.create_topic("t", partitions=2, configs={REQUIRED: "g"})
     for partition in [0] * 10 + [1] * 2:
         ottla_broker.produce("t", "v" * 200_000, partition=partition)
@@ -159,7 +159,7 @@ def test_a_loss_that_cannot_be_counted_stops_only_if_a_group_is_known(ottla_brok
 
 
 def test_an_unavailable_coordinator_does_not_make_the_check_hang(ottla_broker, ottla, admin, monkeypatch):
-    monkeypatch.setattr("ottla.client.admin.impact.MAX_SECONDS", 2)
+    monkeypatch.setattr("ottla.toolkit.manage.impact.MAX_SECONDS", 2)
     ottla_broker.faults.error("OffsetFetch", "COORDINATOR_LOAD_IN_PROGRESS", times=None)
     assert ottla("groups delete g").code == 0
 

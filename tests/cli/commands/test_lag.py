@@ -8,8 +8,8 @@ import pytest
 
 from ottla.client import ProducerSettings, TopicPartition, sync
 from ottla.client.admin import GroupDescription, MemberDescription, PartitionLag
-from ottla.client.admin.health import ClusterHealth
-from ottla.client.admin.lag_causes import find_causes
+from ottla.toolkit.manage.health import ClusterHealth
+from ottla.toolkit.manage.lag_causes import find_causes
 from tests.cli.harness import Ottla
 
 PARTITIONS = [TopicPartition("t", number) for number in range(3)]
@@ -18,7 +18,7 @@ PARTITIONS = [TopicPartition("t", number) for number in range(3)]
 @pytest.fixture
 def admin(ottla_broker, monkeypatch):
     """The partitions hold 1, 2 and 3 records. The group `g` has read the first partition, and no other."""
-    monkeypatch.setattr("ottla.client.admin.lag_causes.MAX_SECONDS", 60)
+    monkeypatch.setattr("ottla.toolkit.manage.lag_causes.MAX_SECONDS", 60)
     ottla_broker.create_topic("t", partitions=3)
     for number in (0, 1, 1, 2, 2, 2):
         ottla_broker.produce("t", "v", partition=number)

@@ -44,7 +44,7 @@ def page(ottla_broker, monkeypatch):
         async with visiting(ottla_broker.address) as client:
             return (await client.get(path)).raise_for_status()
 
-    monkeypatch.setattr("ottla.client.admin.losses.MAX_SECONDS", 60)
+    monkeypatch.setattr("ottla.toolkit.manage.losses.MAX_SECONDS", 60)
     monkeypatch.setattr("ottla.server.console.queries.health.MAX_SECONDS", 60)
     return lambda path: asyncio.run(get(path))
 

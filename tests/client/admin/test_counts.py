@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 
 from ottla.client import ProducerSettings, TopicPartition, sync
 from ottla.client.admin import ConfigResource
-from ottla.client.admin.backlog import find_without_records
-from ottla.client.admin.losses import loss_of_topic
-from ottla.client.admin.offset_reset import plan_reset
-from ottla.client.admin.setting_changes import check_change
-from ottla.client.admin.unread import measure_all_groups, measure_in_detail
-from ottla.client.requests.positions import RESET, parse_position
 from ottla.common.inputs.doubts import Doubts
+from ottla.toolkit.manage.backlog import find_without_records
+from ottla.toolkit.manage.losses import loss_of_topic
+from ottla.toolkit.manage.offset_reset import plan_reset
+from ottla.toolkit.manage.positions import RESET, parse_position
+from ottla.toolkit.manage.setting_changes import check_change
+from ottla.toolkit.manage.unread import measure_all_groups, measure_in_detail
 
 NAMES = (f"t{number}" for number in count())
 MINUTE_MS = 60_000

@@ -3,9 +3,9 @@
 import pytest
 
 from ottla.client import Admin, Producer, ProducerSettings
-from ottla.client.admin.rules import abort_transaction, check_topic_settings
 from ottla.common.inputs.doubts import Refusal
 from ottla.errors import InvalidTxnState
+from ottla.toolkit.manage.rules import abort_transaction, check_topic_settings
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 

@@ -10,9 +10,9 @@ from ottla.cli.commands.consume.standalone import ReadRange, StandaloneReader
 from ottla.client import Consumer, FetchSettings, OffsetAndMetadata
 from ottla.client.consumer.epochs import EpochEnd, EpochHistory
 from ottla.client.errors import LogTruncated
-from ottla.client.requests.positions import END, START
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.records.batch import stamp
+from ottla.toolkit.manage.positions import END, START
 from tests.client.scripted import BOOTSTRAP, T0, settings, silence
 from tests.client.scripted_consumer import a_consumer, values
 from tests.client.scripted_group import GroupCluster

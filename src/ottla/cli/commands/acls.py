@@ -37,11 +37,11 @@ from ottla.cli.common.output import (
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
-from ottla.client.admin.rules import check_acls, parse_principal
 from ottla.common.inputs.doubts import doubt, only_warning
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.security.acl_checks import acl_problems, host_problem, name_problem, principal_problem
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled
+from ottla.toolkit.manage.rules import check_acls, parse_principal
 
 SUPER_USERS: Final = "super.users"
 ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"

@@ -30,7 +30,6 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
-from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings
 from ottla.common.clock import SystemClock
 from ottla.common.config.effects import (
     is_known_setting,
@@ -42,13 +41,14 @@ from ottla.common.config.effects import (
 from ottla.common.config.size_cap import CLUSTER_CAP, SINGLE_CAP
 from ottla.common.inputs.doubts import Refusal, doubt
 from ottla.errors import KafkaError
+from ottla.toolkit.manage.listed_settings import Override, find_overrides, ottla_broker_settings
 lazy from ottla.cli.commands.config_help import explained
-lazy from ottla.client.admin.rules import (
+lazy from ottla.common.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER
+lazy from ottla.toolkit.manage.rules import (
     check_topic_settings,
     collect_settings,
 )
-lazy from ottla.client.admin.setting_changes import check_change
-lazy from ottla.common.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER
+lazy from ottla.toolkit.manage.setting_changes import check_change
 
 ALL_BROKERS: Final = "default"
 """The resource name for cluster-wide broker defaults."""

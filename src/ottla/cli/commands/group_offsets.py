@@ -25,8 +25,8 @@ from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
 from ottla.model import TopicPartition
 lazy from ottla.acls import Operation
 lazy from ottla.cli.common.dry_runs import end_dry_run, group_denial, require_api, topic_denials
-lazy from ottla.client.admin.impact import Impact, impact_of_forgetting
-lazy from ottla.client.admin.offset_reset import (
+lazy from ottla.toolkit.manage.impact import Impact, impact_of_forgetting
+lazy from ottla.toolkit.manage.offset_reset import (
     STOP_MEMBERS,
     PlannedOffset,
     ResetRefused,
@@ -34,7 +34,7 @@ lazy from ottla.client.admin.offset_reset import (
     apply_reset,
     plan_reset,
 )
-lazy from ottla.client.requests.positions import RESET
+lazy from ottla.toolkit.manage.positions import RESET
 
 topic_option = click.option(
     "-t", "--topic", "topics", multiple=True, help="Only this topic, even if the group has no offsets for it."

@@ -28,9 +28,15 @@ from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
 from ottla.client.admin.lag import total_lag, without_position
-from ottla.client.admin.lag_causes import Cause, CauseKind, find_causes
-from ottla.client.admin.topic_settings import required_in, topic_settings
-from ottla.client.admin.unread import (
+from ottla.common.clock import SystemClock
+from ottla.common.config.topic_settings import REQUIRED_GROUPS
+from ottla.common.health.lag import sum_lags
+from ottla.common.inputs.wording import some
+from ottla.errors import GroupIdNotFound, KafkaError, LeaderNotAvailable
+from ottla.model import TopicPartition
+from ottla.toolkit.manage.lag_causes import Cause, CauseKind, find_causes
+from ottla.toolkit.manage.topic_settings import required_in, topic_settings
+from ottla.toolkit.manage.unread import (
     NOT_STARTED,
     GroupProgress,
     certainly_missed,
@@ -39,13 +45,7 @@ from ottla.client.admin.unread import (
     measure_all_groups,
     measure_in_detail,
 )
-from ottla.common.clock import SystemClock
-from ottla.common.config.topic_settings import REQUIRED_GROUPS
-from ottla.common.health.lag import sum_lags
-from ottla.common.inputs.wording import some
-from ottla.errors import GroupIdNotFound, KafkaError, LeaderNotAvailable
-from ottla.model import TopicPartition
-lazy from ottla.client.admin.impact import impact_of_deleting
+lazy from ottla.toolkit.manage.impact import impact_of_deleting
 
 HINT_SECONDS: Final = 5.0
 REMARKS: Final = ("missed", "blocked")

@@ -13,7 +13,7 @@ from ottla.errors import KafkaError, SecurityDisabled
 from ottla.toolkit.mirror.permissions import SOURCE, TARGET, needed_acls
 from ottla.toolkit.mirror.side import Side
 lazy from ottla.cli.commands.acls import ALLOW_EVERYONE, acl_fields, acl_sentence
-lazy from ottla.client.admin.rules import parse_principal
+lazy from ottla.toolkit.manage.rules import parse_principal
 
 
 @click.command(

@@ -30,13 +30,13 @@ from ottla.cli.common.safety import force_option
 from ottla.cli.common.schema_registry import model_schema, read_schema, registry_client, resolve_references, using
 from ottla.cli.common.schema_source import Model, SchemaSource
 from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
-from ottla.client.registry.diff import diff_lines, readable_text
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, Verdict
 from ottla.common.config.values import INT32_MAX
 from ottla.common.inputs.doubts import doubt_unless_forced
 from ottla.common.schemas.compatibility import Level
 from ottla.common.schemas.model import InvalidSchema
+from ottla.toolkit.manage.schema_diff import diff_lines, readable_text
 
 CONCURRENT_REQUESTS: Final = 16
 _COLORS: Final = {"+": "green", "-": "red", "@": "cyan"}

@@ -21,9 +21,9 @@ from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 lazy from ottla.acls import Operation
 lazy from ottla.cli.common.dry_runs import end_dry_run, require_api, topic_denials
-lazy from ottla.client.admin.impact import Impact, impact_of_trim
-lazy from ottla.client.admin.rules import trim_refusal
-lazy from ottla.client.requests.positions import TRIM, Anchor, check_one_offset, resolve
+lazy from ottla.toolkit.manage.impact import Impact, impact_of_trim
+lazy from ottla.toolkit.manage.positions import TRIM, Anchor, check_one_offset, resolve
+lazy from ottla.toolkit.manage.rules import trim_refusal
 lazy from ottla.toolkit.search.fetching import log_ranges
 
 

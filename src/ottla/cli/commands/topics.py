@@ -44,9 +44,10 @@ from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
 lazy from ottla.cli.commands.configs import check_are_set
 lazy from ottla.cli.common.blockages import find_blockages, warn_of_blockages
-lazy from ottla.client.admin.health import ClusterHealth
-lazy from ottla.client.admin.impact import impact_of_deleting_topics
-lazy from ottla.client.admin.rules import (
+lazy from ottla.toolkit.manage.health import ClusterHealth
+lazy from ottla.toolkit.manage.impact import impact_of_deleting_topics
+lazy from ottla.toolkit.manage.positions import Anchor, Use
+lazy from ottla.toolkit.manage.rules import (
     check_group_names,
     check_new_topic,
     check_not_internal,
@@ -54,12 +55,11 @@ lazy from ottla.client.admin.rules import (
     check_topic_settings,
     collect_settings,
 )
-lazy from ottla.client.admin.setting_changes import check_change
-lazy from ottla.client.admin.shortfalls import find_shortfalls
-lazy from ottla.client.admin.sizes import topic_sizes
-lazy from ottla.client.admin.topic_settings import required_in
-lazy from ottla.client.admin.unread import RequiredGroup, certainly_missed, measure_required
-lazy from ottla.client.requests.positions import Anchor, Use
+lazy from ottla.toolkit.manage.setting_changes import check_change
+lazy from ottla.toolkit.manage.shortfalls import find_shortfalls
+lazy from ottla.toolkit.manage.sizes import topic_sizes
+lazy from ottla.toolkit.manage.topic_settings import required_in
+lazy from ottla.toolkit.manage.unread import RequiredGroup, certainly_missed, measure_required
 
 
 @click.group()

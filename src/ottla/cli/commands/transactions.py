@@ -9,10 +9,10 @@ import click
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, format_time, json_option
 from ottla.cli.common.output import DONE, failed_rows, print_json, print_table, report_changes, run, say
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.rules import abort_transaction
 from ottla.client.admin.transactions import HangingTransaction, TransactionDescription
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
+from ottla.toolkit.manage.rules import abort_transaction
 
 STATES: Final = (
     "Empty",

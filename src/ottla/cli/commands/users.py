@@ -9,9 +9,9 @@ from ottla.cli.common.options import bootstrap_option, cluster_settings, example
 from ottla.cli.common.output import failed_rows, print_json, print_table, report_changes, run, warn
 from ottla.cli.common.passwords import read_password
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.rules import check_not_own_user, check_password, check_user_name
 from ottla.client.admin.users import DEFAULT_ITERATIONS, ScramMechanism
 from ottla.errors import KafkaError
+from ottla.toolkit.manage.rules import check_not_own_user, check_password, check_user_name
 
 _MECHANISMS: Final = {"SCRAM-SHA-256": ScramMechanism.SHA_256, "SCRAM-SHA-512": ScramMechanism.SHA_512}
 _NAMES: Final = {mechanism: name for name, mechanism in _MECHANISMS.items()}

@@ -5,9 +5,9 @@ from typing import Final
 
 from ottla.cli.common.output import warn
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.health import ClusterHealth, read_health
-from ottla.client.admin.lag_causes import describe_blockage
 from ottla.common.health.report import ReportedProblem
+from ottla.toolkit.manage.health import ClusterHealth, read_health
+from ottla.toolkit.manage.lag_causes import describe_blockage
 
 HEALTH_SECONDS: Final = 5.0
 

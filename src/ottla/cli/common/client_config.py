@@ -20,9 +20,9 @@ from ottla.client.network.metadata import parse_bootstrap
 from ottla.common.config.properties import read_properties, syntax_warnings
 from ottla.common.config.values import ConfigError
 from ottla.common.inputs.doubts import Refusal
-lazy from ottla.client.config.misspellings import meant_property
 lazy from ottla.client.config.profiles import read_profile
 lazy from ottla.client.config.property_rules import CLIENT_CERTIFICATES
+lazy from ottla.toolkit.manage.misspellings import meant_property
 
 _SOURCES: Final = "ottla.property_sources"
 _REPORTED_BY_COMMANDS: Final = ("ottla.client.config.properties", "ottla.client.producer.router")

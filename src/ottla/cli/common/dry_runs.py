@@ -13,7 +13,7 @@ from ottla.common.protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla.common.protocol.primitives import EncodeError
 from ottla.errors import ClusterAuthorizationFailed, GroupAuthorizationFailed, KafkaError, TopicAuthorizationFailed
-lazy from ottla.client.admin.impact import Impact
+lazy from ottla.toolkit.manage.impact import Impact
 
 
 def end_dry_run(impact: Impact) -> None:

@@ -21,8 +21,8 @@ lazy from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, Clu
 lazy from ottla.client.network.connection_settings import ConnectionSettings
 lazy from ottla.client.network.metadata import parse_bootstrap
 lazy from ottla.client.producer.producer import ProducerSettings
-lazy from ottla.client.requests.positions import InvalidPosition, Position, Use, parse_position
 lazy from ottla.common.config.values import ConfigError
+lazy from ottla.toolkit.manage.positions import InvalidPosition, Position, Use, parse_position
 
 DEFAULT_BOOTSTRAP: Final = "localhost:9092"
 DEFAULT_REGISTRY: Final = "localhost:8081"

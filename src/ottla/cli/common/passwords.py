@@ -5,7 +5,7 @@ from typing import BinaryIO
 
 import click
 
-from ottla.client.admin.rules import MAX_PASSWORD_BYTES
+from ottla.toolkit.manage.rules import MAX_PASSWORD_BYTES
 
 
 def read_password(file: BinaryIO | None) -> str:

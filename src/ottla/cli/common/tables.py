@@ -20,9 +20,9 @@ from ottla.cli.common.options import (
     with_options,
 )
 from ottla.cli.common.output import Refused, Unreachable, no_topic
-from ottla.client.requests.positions import READ_FROM, READ_UNTIL
 from ottla.common.schemas.numerals import DECIMAL_MARKS
 from ottla.errors import UnknownTopicOrPartition
+from ottla.toolkit.manage.positions import READ_FROM, READ_UNTIL
 lazy from ottla.cli.common.client_config import client_properties
 lazy from ottla.cli.common.local_proto import load_messages
 lazy from ottla.cli.common.schema_registry import registry_client, registry_outage

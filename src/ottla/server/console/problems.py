@@ -3,11 +3,11 @@
 from typing import Final, NamedTuple
 
 from ottla import errors
-from ottla.client.admin.offset_reset import ResetRefused
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.common.inputs.doubts import Doubt, Refusal
 from ottla.common.inputs.times import InvalidTime
 from ottla.common.protocol.primitives import EncodeError
+from ottla.toolkit.manage.offset_reset import ResetRefused
 from ottla.toolkit.search.errors import SearchError
 
 

@@ -11,8 +11,6 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from ottla._version import __version__
-from ottla.client.admin.health import ClusterHealth
-from ottla.client.admin.unread import certainly_missed, describe_partial_count
 from ottla.client.registry.client import RegistryClient
 from ottla.server.console import formats
 from ottla.server.console.problems import Rejected
@@ -20,6 +18,8 @@ from ottla.server.console.queries.health import findings_in
 from ottla.server.console.queries.registry import registry_client
 from ottla.server.console.sessions import Sessions, VisitorSession
 from ottla.server.console.settings import ConsoleSettings
+from ottla.toolkit.manage.health import ClusterHealth
+from ottla.toolkit.manage.unread import certainly_missed, describe_partial_count
 from ottla.toolkit.search.parts import schema_format
 
 MAX_FIELDS: Final = 50

@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
-from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.requests.results import or_raise
 from ottla.common.config.replication import SHARE_STATE_FACTOR
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
@@ -25,6 +24,7 @@ from ottla.errors import (
     UnsupportedVersion,
 )
 from ottla.model import TopicPartition
+from ottla.toolkit.manage.topic_settings import required_in, topic_settings
 from ottla.toolkit.mirror.hazards import refused_groups
 from ottla.toolkit.mirror.model import Messages
 from ottla.toolkit.mirror.side import Side

@@ -5,11 +5,11 @@ from itertools import batched
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
-from ottla.client.admin.topic_settings import required_in
 from ottla.common.config import erasure_mark
 from ottla.common.config.topic_settings import EAGER_COMPACTION, KAFKA_TOPIC_SETTINGS, MIRROR, REQUIRED_GROUPS
 from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError
+from ottla.toolkit.manage.topic_settings import required_in
 from ottla.toolkit.mirror.model import Messages
 from ottla.toolkit.mirror.side import TOPICS_PER_REQUEST, Side
 

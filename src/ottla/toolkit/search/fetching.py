@@ -11,9 +11,7 @@ from ottla.client.errors import about_partition
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
 from ottla.client.requests.fetch_session import FetchPosition
-from ottla.client.requests.gaps import error_at_gap
 from ottla.client.requests.leaders import call_leaders
-from ottla.client.requests.positions import describe_open_transaction
 from ottla.client.requests.results import all_or_raise
 from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.common.protocol.messages.fetch import PartitionData
@@ -22,6 +20,8 @@ from ottla.common.records.reading import Aborted, Batches, ReadProblem, RecordRe
 from ottla.common.records.record import Record
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, RequestTimedOut, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
+from ottla.toolkit.manage.gaps import error_at_gap
+from ottla.toolkit.manage.positions import describe_open_transaction
 
 PARTITION_BYTES: Final = 256 * 1024
 RESPONSE_BYTES: Final = 4 * 1024 * 1024

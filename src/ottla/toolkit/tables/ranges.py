@@ -14,13 +14,19 @@ from itertools import chain
 from typing import Final
 
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.topic_settings import topic_settings
 from ottla.client.arguments.validation import conform
 from ottla.client.consumer.open_transactions import describe_blocked, wait_for_transactions
 from ottla.client.network.cluster_settings import ClusterSettings
-from ottla.client.requests.gaps import error_at_gap
 from ottla.client.requests.list_offsets import OffsetAndTimestamp
-from ottla.client.requests.positions import (
+from ottla.client.runtime.loop_thread import shared_loop
+from ottla.common.clock import SystemClock
+from ottla.common.inputs.doubts import doubt
+from ottla.common.inputs.times import ExactTime
+from ottla.common.records.record import Record
+from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.model import IsolationLevel, TopicId, TopicPartition
+from ottla.toolkit.manage.gaps import error_at_gap
+from ottla.toolkit.manage.positions import (
     END,
     READ_FROM,
     READ_UNTIL,
@@ -34,13 +40,7 @@ from ottla.client.requests.positions import (
     parse_position,
     resolve,
 )
-from ottla.client.runtime.loop_thread import shared_loop
-from ottla.common.clock import SystemClock
-from ottla.common.inputs.doubts import doubt
-from ottla.common.inputs.times import ExactTime
-from ottla.common.records.record import Record
-from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
-from ottla.model import IsolationLevel, TopicId, TopicPartition
+from ottla.toolkit.manage.topic_settings import topic_settings
 from ottla.toolkit.search.fetching import Ranges, log_ranges, read_ranges
 from ottla.toolkit.tables.errors import TableError
 

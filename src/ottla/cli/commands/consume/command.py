@@ -18,10 +18,10 @@ from ottla.cli.common.options import (
     registry_option,
 )
 from ottla.cli.common.output import run, warn
-from ottla.client.requests.positions import END, READ_FROM, START, Anchor, Position, Use, check_order
 from ottla.common.clock import SystemClock
 from ottla.common.inputs.doubts import doubt
 from ottla.model import IsolationLevel
+from ottla.toolkit.manage.positions import END, READ_FROM, START, Anchor, Position, Use, check_order
 lazy from ottla.cli.commands.consume.decoding import Registry, SchemaDecoder
 lazy from ottla.cli.commands.consume.group import GroupReader
 lazy from ottla.cli.commands.consume.selecting import RecordSelector

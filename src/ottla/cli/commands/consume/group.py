@@ -20,7 +20,6 @@ from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.poller import LAST_COMMIT_ATTEMPTS
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
-from ottla.client.requests.positions import Anchor
 from ottla.common.clock import real_monotonic
 from ottla.errors import (
     CorruptMessage,
@@ -33,6 +32,7 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import TopicPartition
+from ottla.toolkit.manage.positions import Anchor
 
 POLL_MS: Final = 500
 MARKER_POLL_MS: Final = 10

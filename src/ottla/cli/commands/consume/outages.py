@@ -15,8 +15,8 @@ from ottla.client.consumer.consumer import Consumer
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.errors import BlockedByTransaction, about_partition
 from ottla.client.network.cluster_settings import ClusterSettings
-from ottla.client.requests.gaps import error_at_gap
 from ottla.errors import CorruptMessage, KafkaError
+from ottla.toolkit.manage.gaps import error_at_gap
 
 REPORT_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.1

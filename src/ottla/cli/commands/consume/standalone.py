@@ -18,7 +18,9 @@ from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer, core_of, partitions_of_topics
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
-from ottla.client.requests.positions import (
+from ottla.errors import CorruptMessage, KafkaError, UnknownTopicOrPartition
+from ottla.model import TopicPartition
+from ottla.toolkit.manage.positions import (
     END,
     Anchor,
     Position,
@@ -26,8 +28,6 @@ from ottla.client.requests.positions import (
     missed_starts,
     resolve,
 )
-from ottla.errors import CorruptMessage, KafkaError, UnknownTopicOrPartition
-from ottla.model import TopicPartition
 
 POLL_MS: Final = 100
 """Poll timeout. Between polls, the command checks whether its output is still being read."""

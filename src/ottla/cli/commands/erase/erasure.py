@@ -19,7 +19,6 @@ from ottla.cli.commands.erase.settings import SettingsForbidden, TemporarySettin
 from ottla.cli.common.dry_runs import topic_denials
 from ottla.cli.common.output import Refused, count_text, describe_error, say, warn
 from ottla.cli.common.progress import no_progress, progress_bar
-from ottla.client.admin.topic_settings import source_in
 from ottla.client.network.metadata import PartitionInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.requests.results import or_raise
@@ -29,6 +28,7 @@ from ottla.common.inputs.times import ExactTime
 from ottla.common.inputs.wording import some
 from ottla.errors import InvalidTimestamp, KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.toolkit.manage.topic_settings import source_in
 from ottla.toolkit.mirror.model import wall_ms
 from ottla.toolkit.mirror.side import Side
 

@@ -33,11 +33,11 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import DONE, code_of, run, say
 from ottla.cli.common.progress import no_progress, transfer_progress
-from ottla.client.admin.internal_topics import harm_if_internal
 from ottla.client.producer.producer import ACKS
 from ottla.common.inputs.doubts import confirm_by_name, doubt
 from ottla.common.inputs.mistakes import Mistake
 from ottla.errors import KafkaError
+from ottla.toolkit.manage.internal_topics import harm_if_internal
 lazy from ottla.cli.commands.produce.dry_run import dry_run
 lazy from ottla.cli.commands.produce.encoding import NoSchema, load_encoder, local_encoders
 lazy from ottla.cli.commands.produce.replay import Replayer

@@ -22,7 +22,6 @@ from ottla.cli.kafka_scripts.topics.arguments import USAGE, Arguments
 from ottla.cli.kafka_scripts.topics.describe import print_topics
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, NewTopic
 from ottla.client.admin.controller import ask_controller
-from ottla.client.admin.rules import check_group_names
 from ottla.client.errors import raise_error
 from ottla.client.network.metadata import TopicInfo
 from ottla.common.config.topic_settings import validate_topic_configs
@@ -36,6 +35,7 @@ from ottla.common.protocol.messages.create_partitions import (
 )
 from ottla.errors import KafkaError, TopicAlreadyExists
 from ottla.model import ZERO_TOPIC_ID, parse_uuid
+from ottla.toolkit.manage.rules import check_group_names
 
 
 def main(words: Sequence[str]) -> int:

@@ -7,13 +7,13 @@ from starlette.responses import Response
 
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
-from ottla.client.admin.listed_settings import ottla_broker_settings
 from ottla.client.admin.replicas import LogDirectory
 from ottla.errors import KafkaError, UnsupportedVersion
 from ottla.server.console.problems import Rejected
 from ottla.server.console.queries.partitions import all_topics
 from ottla.server.console.tables import paginate, search
 from ottla.server.console.visit import Visit, parse_integer
+from ottla.toolkit.manage.listed_settings import ottla_broker_settings
 
 
 async def index(visit: Visit) -> Response:

@@ -18,7 +18,6 @@ from starlette.types import Receive, Scope, Send
 from ottla.client.consumer.open_transactions import Offsets, wait_for_transactions, written_ends
 from ottla.client.registry.decoder import RecordDecoder
 from ottla.client.registry.decoder import explain as explain_record
-from ottla.client.requests.positions import describe_open_transaction
 from ottla.common.inputs.json_lines import json_lines
 from ottla.common.inputs.times import format_time
 from ottla.common.records.record import Record
@@ -27,6 +26,7 @@ from ottla.server.console.pages import selection
 from ottla.server.console.problems import EXPECTED, Rejected, explain
 from ottla.server.console.queries.browsing import Search, examine_all
 from ottla.server.console.visit import Visit
+from ottla.toolkit.manage.positions import describe_open_transaction
 from ottla.toolkit.search.decoding import BoundedDecoder, Decoder
 from ottla.toolkit.search.errors import Unexaminable
 from ottla.toolkit.search.fetching import Ranges

@@ -7,12 +7,7 @@ from starlette.responses import Response
 
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
-from ottla.client.admin.impact import impact_of_deleting, impact_of_forgetting
 from ottla.client.admin.lag import measure_whole_topics
-from ottla.client.admin.lag_causes import CauseKind, find_causes
-from ottla.client.admin.offset_reset import GroupMoved, GroupPositions, ResetPlan, ResetRefused, apply_reset, plan_reset
-from ottla.client.admin.unread import NOT_STARTED, UNKNOWN_TYPE, may_be_markers, measure_in_detail, measure_topics_of
-from ottla.client.requests.positions import RESET, parse_position
 from ottla.common.inputs.times import InvalidTime
 from ottla.common.inputs.wording import count_text, some
 from ottla.common.protocol.primitives import EncodeError
@@ -24,6 +19,18 @@ from ottla.server.console.queries.lag import list_groups, time_lags
 from ottla.server.console.queries.partitions import all_topics
 from ottla.server.console.tables import paginate, search
 from ottla.server.console.visit import INT64_MAX, Visit, parse_integer, url
+from ottla.toolkit.manage.impact import impact_of_deleting, impact_of_forgetting
+from ottla.toolkit.manage.lag_causes import CauseKind, find_causes
+from ottla.toolkit.manage.offset_reset import (
+    GroupMoved,
+    GroupPositions,
+    ResetPlan,
+    ResetRefused,
+    apply_reset,
+    plan_reset,
+)
+from ottla.toolkit.manage.positions import RESET, parse_position
+from ottla.toolkit.manage.unread import NOT_STARTED, UNKNOWN_TYPE, may_be_markers, measure_in_detail, measure_topics_of
 
 _INVALID_INPUT: Final = (
     Rejected,

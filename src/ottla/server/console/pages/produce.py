@@ -7,7 +7,6 @@ from typing import Final
 
 from starlette.responses import Response
 
-from ottla.client.admin.rules import check_written_by_hand
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.registry.errors import RegistryError
@@ -21,6 +20,7 @@ from ottla.server.console.pages.topics import check_not_mirror
 from ottla.server.console.queries.writing import ChosenSchema, stored_schema, subject_schema
 from ottla.server.console.resending import PRODUCER
 from ottla.server.console.visit import Visit, parse_integer, url
+from ottla.toolkit.manage.rules import check_written_by_hand
 from ottla.toolkit.search.decoding import Decoder
 from ottla.toolkit.search.parts import ENVELOPE, MESSAGE_PACK
 from ottla.toolkit.search.sampling import Sample, sample_topic

@@ -5,7 +5,6 @@ from typing import Final
 
 from starlette.responses import Response
 
-from ottla.client.admin.rules import check_not_internal
 from ottla.client.network.metadata import TopicInfo
 from ottla.common.inputs.doubts import doubt
 from ottla.common.records.record import Headers
@@ -21,6 +20,7 @@ from ottla.server.console.queries.outcomes import Outcome, Outcomes, find_outcom
 from ottla.server.console.queries.writing import stored_schema
 from ottla.server.console.resending import Phase, ResendPlan
 from ottla.server.console.visit import Visit, url
+from ottla.toolkit.manage.rules import check_not_internal
 from ottla.toolkit.search.decoding import may_name_schema
 from ottla.toolkit.search.fetching import committed_ranges
 from ottla.toolkit.search.parts import Part

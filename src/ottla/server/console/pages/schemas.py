@@ -12,7 +12,6 @@ from uuid import UUID
 from starlette.responses import Response
 
 from ottla.client.registry.client import LATEST, RegistryClient, context_of
-from ottla.client.registry.diff import diff_lines
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.model import RegisteredSchema, Schema
 from ottla.common.schemas.extra import MissingExtra
@@ -21,6 +20,7 @@ from ottla.server.console.formats import TEXT_BYTES, ShownContent, content, size
 from ottla.server.console.problems import Rejected
 from ottla.server.console.tables import paginate, search
 from ottla.server.console.visit import Page, Visit, parse_integer
+from ottla.toolkit.manage.schema_diff import diff_lines
 
 CONCURRENT_REQUESTS: Final = 8
 DIFF_CONTEXT: Final = 6

@@ -6,14 +6,6 @@ from starlette.responses import Response
 
 from ottla.acls import CLUSTER_NAME, WILDCARD, Acl, AclFilter, Operation, Pattern, Permission, Resource
 from ottla.client.admin.controller import only
-from ottla.client.admin.rules import (
-    check_acls,
-    check_not_own_user,
-    check_password,
-    check_user_name,
-    is_user,
-    parse_principal,
-)
 from ottla.common.inputs.doubts import only_warning
 from ottla.common.security.acl_checks import problems_among
 from ottla.errors import KafkaError, SecurityDisabled
@@ -21,6 +13,14 @@ from ottla.server.console.forms import Form, FormField, run_form
 from ottla.server.console.problems import Rejected
 from ottla.server.console.tables import paginate, search
 from ottla.server.console.visit import Visit
+from ottla.toolkit.manage.rules import (
+    check_acls,
+    check_not_own_user,
+    check_password,
+    check_user_name,
+    is_user,
+    parse_principal,
+)
 
 
 async def users(visit: Visit) -> Response:

@@ -5,10 +5,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from ottla.client.admin.sizes import partitions_of
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.registry.client import RegistryClient
-from ottla.client.requests.positions import READ_FROM, START, Anchor, Position, missed_starts, parse_position, resolve
 from ottla.common.inputs.doubts import doubt, only_warning
 from ottla.common.schemas.extra import MissingExtra
 from ottla.errors import OffsetOutOfRange
@@ -18,6 +16,8 @@ from ottla.server.console.queries.browsing import Search
 from ottla.server.console.queries.partitions import Offsets
 from ottla.server.console.tables import PAGE_ROWS
 from ottla.server.console.visit import INT64_MAX, Visit, parse_integer
+from ottla.toolkit.manage.positions import READ_FROM, START, Anchor, Position, missed_starts, parse_position, resolve
+from ottla.toolkit.manage.sizes import partitions_of
 from ottla.toolkit.search.decoding import Decoder, decoder_for, has_value_schema
 from ottla.toolkit.search.fetching import Ranges, RecordRun, log_ranges, read_ranges
 from ottla.toolkit.search.fields import parse_columns

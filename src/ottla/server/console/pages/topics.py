@@ -13,24 +13,6 @@ from starlette.responses import Response
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.controller import only
-from ottla.client.admin.losses import loss_of_topic
-from ottla.client.admin.retention import can_delete_records, value_after
-from ottla.client.admin.rules import (
-    TRIM_SETTINGS,
-    as_one_doubt,
-    check_group_names,
-    check_new_topic,
-    check_not_internal,
-    check_retention,
-    check_topic_settings,
-    collect_settings,
-    trim_refusal,
-    trim_refusal_by,
-)
-from ottla.client.admin.setting_changes import check_change
-from ottla.client.admin.sizes import partitions_of, total
-from ottla.client.admin.topic_settings import mirror_source, required_groups, source_in, topic_settings
-from ottla.client.admin.unread import measure_required
 from ottla.client.network.metadata import TopicInfo
 from ottla.common.config.documentation import has_effect, sentence
 from ottla.common.config.setting import Scope
@@ -43,6 +25,24 @@ from ottla.server.console.queries.lag import list_groups
 from ottla.server.console.queries.partitions import all_topics, describe_partitions
 from ottla.server.console.tables import paginate, search
 from ottla.server.console.visit import Visit, parse_integer, url
+from ottla.toolkit.manage.losses import loss_of_topic
+from ottla.toolkit.manage.retention import can_delete_records, value_after
+from ottla.toolkit.manage.rules import (
+    TRIM_SETTINGS,
+    as_one_doubt,
+    check_group_names,
+    check_new_topic,
+    check_not_internal,
+    check_retention,
+    check_topic_settings,
+    collect_settings,
+    trim_refusal,
+    trim_refusal_by,
+)
+from ottla.toolkit.manage.setting_changes import check_change
+from ottla.toolkit.manage.sizes import partitions_of, total
+from ottla.toolkit.manage.topic_settings import mirror_source, required_groups, source_in, topic_settings
+from ottla.toolkit.manage.unread import measure_required
 
 MAX_REPLICAS: Final = 2**15 - 1
 PROPAGATION_SECONDS: Final = 0.15

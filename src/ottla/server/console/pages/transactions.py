@@ -4,7 +4,6 @@ import asyncio
 
 from starlette.responses import Response
 
-from ottla.client.admin.rules import ONGOING, abort_transaction
 from ottla.client.admin.transactions import TransactionDescription
 from ottla.common.inputs.wording import some
 from ottla.errors import TransactionalIdNotFound
@@ -12,6 +11,7 @@ from ottla.server.console.formats import duration
 from ottla.server.console.forms import Form, run_form
 from ottla.server.console.tables import paginate, search
 from ottla.server.console.visit import INT64_MAX, Visit, parse_integer, url
+from ottla.toolkit.manage.rules import ONGOING, abort_transaction
 
 
 async def index(visit: Visit) -> Response:

@@ -5,7 +5,6 @@ from collections import Counter, deque
 from typing import Final
 
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.sizes import partitions_of
 from ottla.client.network.metadata import TopicInfo
 from ottla.common.clock import Clock
 from ottla.errors import UnsupportedVersion
@@ -13,6 +12,7 @@ from ottla.model import LATEST_TIMESTAMP
 from ottla.server.console.charts import Sample
 from ottla.server.console.queries.lag import GroupRow, list_groups
 from ottla.server.console.queries.partitions import Offsets, all_topics, offsets_at
+from ottla.toolkit.manage.sizes import partitions_of
 
 REGISTRY_TOPIC: Final = "_schemas"
 HISTORY_MS: Final = 15 * 60_000

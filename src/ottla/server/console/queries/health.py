@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.health import ClusterHealth, read_health
 from ottla.common.clock import Clock
 from ottla.common.health.report import ReportedProblem
 from ottla.server.console.remedies import OFFLINE, UNANSWERED, Advice, advice_for
+from ottla.toolkit.manage.health import ClusterHealth, read_health
 
 MAX_SECONDS: Final = 2.0
 """How long a page waits for a broker's report."""

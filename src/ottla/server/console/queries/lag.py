@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import PartitionLag
-from ottla.client.admin.unread import certainly_missed, measure_all_groups, measure_progress
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.toolkit.manage.unread import certainly_missed, measure_all_groups, measure_progress
 from ottla.toolkit.search.fetching import Ranges, read_ranges
 
 TIME_LAG_SECONDS: Final = 1.0

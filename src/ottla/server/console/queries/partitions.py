@@ -4,10 +4,10 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.sizes import leader_sizes, partitions_of
 from ottla.client.network.metadata import PartitionInfo, TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+from ottla.toolkit.manage.sizes import leader_sizes, partitions_of
 
 type Offsets = dict[TopicPartition, int]
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from ottla.client.requests.positions import END, START, Anchor, Position
+from ottla.toolkit.manage.positions import END, START, Anchor, Position
 from ottla.toolkit.tables.errors import TableError, UnknownPolicy
 from ottla.toolkit.tables.sampling import ScanOptions
 from ottla.toolkit.tables.scan import TopicScan

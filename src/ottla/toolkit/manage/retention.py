@@ -13,14 +13,14 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.lag import measure_without_commits
-from ottla.client.admin.sizes import leader_sizes, partitions_of, total
-from ottla.client.admin.topic_settings import required_in, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.common.config.required_groups import parse_groups, stored_form
 from ottla.common.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
+from ottla.toolkit.manage.sizes import leader_sizes, partitions_of, total
+from ottla.toolkit.manage.topic_settings import required_in, source_in, topic_settings
 
 SOON_MS: Final = 10 * 60_000
 """A record that expires within this time counts as deleted by the change, because nobody would undo it in time."""

@@ -18,8 +18,6 @@ from ottla.client.admin.lag import (
     measure_without_commits,
     without_position,
 )
-from ottla.client.admin.sizes import partitions_of
-from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.network.metadata import TopicInfo, topic_info
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.common.health.lag import sum_lags
@@ -29,6 +27,8 @@ from ottla.common.protocol.messages.describe_cluster import DescribeClusterReque
 from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla.errors import KafkaError, UnsupportedVersion
 from ottla.model import TopicPartition
+from ottla.toolkit.manage.sizes import partitions_of
+from ottla.toolkit.manage.topic_settings import required_in, topic_settings
 lazy from ottla.client.admin.share_groups import ShareOffset
 
 UNKNOWN_TYPE: Final = "unknown"

@@ -13,9 +13,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.backlog import find_without_records
 from ottla.client.admin.groups import GroupDescription, MemberDescription
-from ottla.client.admin.health import ClusterHealth
 from ottla.client.admin.lag import PartitionLag
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.common.health.report import ReportedProblem
@@ -23,6 +21,8 @@ from ottla.common.inputs.times import format_time
 from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.toolkit.manage.backlog import find_without_records
+from ottla.toolkit.manage.health import ClusterHealth
 lazy from ottla.client.admin.transactions import TransactionDescription
 
 type _Transaction = TransactionDescription

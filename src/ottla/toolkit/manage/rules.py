@@ -13,7 +13,6 @@ lazy from decimal import Decimal
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.controller import only
-from ottla.client.admin.internal_topics import harm_if_internal
 from ottla.client.network.metadata import TopicInfo
 from ottla.common.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.common.config.unexpanded import is_unexpanded
@@ -21,8 +20,8 @@ from ottla.common.config.validators import PLAUSIBLE_LIMIT_BYTES
 from ottla.common.inputs.doubts import Doubts, Refusal, doubt, doubt_unless_forced, one_value_each
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.model import SHARE_GROUP_STATE_TOPIC
+from ottla.toolkit.manage.internal_topics import harm_if_internal
 lazy from ottla.acls import Acl, Permission
-lazy from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 lazy from ottla.client.security.sasl import SaslPlain, SaslScram
 lazy from ottla.common.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
 lazy from ottla.common.security.acl_checks import (
@@ -33,6 +32,7 @@ lazy from ottla.common.security.acl_checks import (
     problems_among,
     user_problem,
 )
+lazy from ottla.toolkit.manage.topic_settings import required_groups, source_in, topic_settings
 
 MAX_PASSWORD_BYTES: Final = 4096
 ONGOING: Final = "Ongoing"

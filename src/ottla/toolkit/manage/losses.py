@@ -13,14 +13,14 @@ from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.lag import PartitionLag, measure_without_commits
-from ottla.client.admin.sizes import partitions_of, total
-from ottla.client.admin.topic_settings import required_in, topic_settings
-from ottla.client.admin.unread import sees_all_groups
 from ottla.client.network.metadata import TopicInfo
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.common.inputs.wording import count_text, some
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
+from ottla.toolkit.manage.sizes import partitions_of, total
+from ottla.toolkit.manage.topic_settings import required_in, topic_settings
+from ottla.toolkit.manage.unread import sees_all_groups
 
 MAX_SECONDS: Final = 5.0
 

@@ -23,19 +23,19 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.backlog import count_unread, measure_in_topic
 from ottla.client.admin.configs import ConfigResource, ResourceType
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import measure_whole_topics
-from ottla.client.admin.sizes import partitions_of
-from ottla.client.admin.topic_settings import required_groups, required_in, topic_settings
 from ottla.common.config.required_groups import MAX_GROUPS, parse_groups, stored_form
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.common.inputs.doubts import doubt
 from ottla.common.inputs.wording import count_text
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
+from ottla.toolkit.manage.backlog import count_unread, measure_in_topic
+from ottla.toolkit.manage.sizes import partitions_of
+from ottla.toolkit.manage.topic_settings import required_groups, required_in, topic_settings
 
 MAX_SECONDS: Final = 10.0
 

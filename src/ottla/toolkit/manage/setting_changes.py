@@ -4,11 +4,11 @@ from collections.abc import Mapping
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource, ResourceType
-from ottla.client.admin.impact import impact_of_settings
-from ottla.client.admin.losses import count_loss
-from ottla.client.admin.retention import SOON_MS, Forecast, find_deletion
-from ottla.client.admin.rules import as_one_doubt, check_group_names, check_retention
 from ottla.common.inputs.doubts import doubt
+from ottla.toolkit.manage.impact import impact_of_settings
+from ottla.toolkit.manage.losses import count_loss
+from ottla.toolkit.manage.retention import SOON_MS, Forecast, find_deletion
+from ottla.toolkit.manage.rules import as_one_doubt, check_group_names, check_retention
 
 
 async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], now_ms: int) -> None:

@@ -2,10 +2,10 @@
 
 from ottla.client.admin.admin import Admin, NewTopic
 from ottla.client.admin.configs import ConfigEntry
-from ottla.client.admin.topic_settings import topic_settings
 from ottla.common.config.required_groups import parse_groups
 from ottla.common.config.topic_settings import REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.common.inputs.wording import count_text
+from ottla.toolkit.manage.topic_settings import topic_settings
 
 
 async def find_shortfalls(admin: Admin, wanted: NewTopic) -> list[str]:

@@ -13,20 +13,20 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.backlog import count_unread
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
-from ottla.client.admin.impact import Impact
 from ottla.client.admin.share_groups import ShareOffset
-from ottla.client.admin.sizes import partitions_of
-from ottla.client.admin.topic_settings import required_in, topic_settings
-from ottla.client.admin.unread import measure_topics_of, share_offsets
-from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.client.requests.results import or_raise
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.common.inputs.wording import count_text, some
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
+from ottla.toolkit.manage.backlog import count_unread
+from ottla.toolkit.manage.impact import Impact
+from ottla.toolkit.manage.positions import RESET, Anchor, Position, check_one_offset, resolve
+from ottla.toolkit.manage.sizes import partitions_of
+from ottla.toolkit.manage.topic_settings import required_in, topic_settings
+from ottla.toolkit.manage.unread import measure_topics_of, share_offsets
 
 EMPTY: Final = "Empty"
 STOP_MEMBERS: Final = "stop them first (a member that was killed leaves when its session times out, usually after 45 s)"

@@ -13,11 +13,11 @@ from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.lag import PartitionLag
-from ottla.client.admin.sizes import partitions_of
 from ottla.client.network.connection import Connection
 from ottla.client.requests.leaders import call_leaders
 from ottla.errors import KafkaError
 from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
+from ottla.toolkit.manage.sizes import partitions_of
 lazy from ottla.client.requests.fetch_session import FetchPosition
 lazy from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
 lazy from ottla.common.protocol.messages.fetch import PartitionData
