@@ -30,7 +30,7 @@ NEVER_NEEDED = {
 PRODUCER, CONSUMER, WORKER = "ottla.client.producer.producer", "ottla.client.consumer", "ottla.client.worker.worker"
 SHARE_GROUP_MESSAGES, CSV_INPUT = (
     "ottla.common.protocol.messages.share_group_describe",
-    "ottla.cli.commands.produce.csv_input",
+    "ottla.toolkit.loading.csv_input",
 )
 
 PRINT_LATER_IMPORTS = """

@@ -31,7 +31,7 @@ FOREIGN_OPTIONS = {
 }
 EXCUSED = {
     ("cli/commands/consume/selecting.py", "--to"): "of `groups reset`, whose name is inserted",
-    ("cli/commands/produce/json_input.py", "--decode"): "of `consume`",
+    ("toolkit/loading/json_input.py", "--decode"): "of `consume`",
     ("cli/commands/profiles.py", "--profile"): "of the commands that connect",
     ("cli/commands/quotas.py", "--default"): "the start of three options",
     ("cli/commands/ready.py", "--health-socket"): "of `serve`",

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.cli.commands.produce.cells import CellReader, Numbers
 from ottla.common.schemas.avro.schema import parse
 from ottla.common.schemas.model import ABSENT, InvalidValue, SchemaType, Source
 from ottla.common.schemas.shapes import Kind, Shape
+from ottla.toolkit.loading.cells import CellReader, Numbers
 
 TYPES = ["int", "long", "float", "double", "string", "boolean", {"type": "int", "logicalType": "date"}]
 TYPES += [["null", one] for one in TYPES] + [["string", "null"], ["long", "double"]]

@@ -17,5 +17,5 @@ def test_a_missing_library_gives_one_line_with_the_install_command(monkeypatch):
 def test_the_modules_that_commands_import_need_no_extra():
     blocked = "import sys; sys.modules.update(dict.fromkeys(['avro', 'jsonschema', 'google', 'grpc_tools']))"
     modules = ", ".join(f"ottla.common.schemas.{name}" for name in ("compatibility", "parsing", "shapes", "wire"))
-    modules += ", ottla.cli.commands.produce.encoding, ottla.cli.commands.produce.replay"  # for any JSON input
+    modules += ", ottla.toolkit.loading.encoding, ottla.toolkit.loading.replay"  # for any JSON input
     subprocess.run([sys.executable, "-c", f"{blocked}; import {modules}"], check=True)

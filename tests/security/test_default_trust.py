@@ -12,7 +12,6 @@ from threading import Thread
 import pytest
 
 from ottla.cli.commands.host import mail
-from ottla.cli.common.output import Refused
 from ottla.client import ConnectionSettings
 from ottla.client.registry import RegistryClient, RegistryError, RegistrySettings
 from ottla.client.security.oauth import TOKEN_URL, token_source
@@ -22,6 +21,7 @@ from ottla.common.security.sasl.jwks import JWKS_URL
 from ottla.common.security.sasl.jwt_validation import SignedTokenValidator
 from ottla.common.security.tls import contexts
 from ottla.testing.clock import ManualClock
+from ottla.toolkit.errors import Refused
 from tests.client.registry.scripted import scripted_registry
 from tests.install import mail_server
 

@@ -12,7 +12,8 @@ from typing import Final
 
 import click
 
-from ottla.cli.common.output import Refused, warn
+from ottla.cli.common.output import warn
+from ottla.toolkit.errors import Refused
 
 _SHELLS: Final = ("/bin/sh", "bash")
 """Debian 12's `sh` lacks `pipefail`."""

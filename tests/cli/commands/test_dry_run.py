@@ -80,7 +80,8 @@ def test_each_allowed_name_confirms_only_its_own_mistake(ottla, ottla_broker):
 
 
 def test_every_doubt_of_produce_chooses_its_name():
-    for file in (Path(__file__).parents[3] / "src/ottla/cli/commands/produce").glob("*.py"):
+    source = Path(__file__).parents[3] / "src/ottla"
+    for file in (*source.glob("cli/commands/produce/*.py"), *source.glob("toolkit/loading/*.py")):
         for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Call) and ast.unparse(node.func) == "doubt":
                 assert "name" in [keyword.arg for keyword in node.keywords], f"{file.name}, line {node.lineno}"

@@ -5,15 +5,15 @@ import json
 import pytest
 
 from ottla.acls import ANONYMOUS, Acl, Operation, Permission, Resource
-from ottla.cli.commands.erase import erasure
-from ottla.cli.commands.erase.erasure import Erasure
-from ottla.cli.commands.erase.keys import Keys
-from ottla.cli.commands.erase.settings import TemporarySettings
 from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.common.schemas.wire import frame
 from ottla.errors import InvalidConfig, PolicyViolation
 from ottla.testing import EmbeddedBroker
+from ottla.toolkit.erasure import erasure
+from ottla.toolkit.erasure.erasure import Erasure
+from ottla.toolkit.erasure.keys import Keys
+from ottla.toolkit.erasure.settings import TemporarySettings
 from tests.cli.harness import Ottla
 from tests.mirror.harness import Pair, committed, values
 from tests.support.acls import AUTHORIZER
@@ -202,7 +202,7 @@ def test_an_erasure_goes_on_if_another_one_restores_the_settings_before_the_comp
     write_tombstones = Erasure._write_tombstones
 
     async def restore_and_write(self, scans):
-        await TemporarySettings(self._side, "orders").restore(is_mirror=False)
+        await TemporarySettings(self._side, "orders", self._reporter).restore(is_mirror=False)
         assert overrides(broker) == OWN
         await write_tombstones(self, scans)
 
@@ -303,7 +303,7 @@ def test_the_closest_keys_are_kept_wherever_they_are_in_the_topic():
 
 def test_a_value_that_all_keys_share_causes_no_comparisons(monkeypatch):
     compared = []
-    monkeypatch.setattr("ottla.cli.commands.erase.keys.likeness", lambda wanted, _: compared.append(wanted.payload))
+    monkeypatch.setattr("ottla.toolkit.erasure.keys.likeness", lambda wanted, _: compared.append(wanted.payload))
     keys = Keys(b'{"area":"eu","id":%d}' % number for number in range(100))
     keys.note_other(b'{"area":"eu","id":100}')
     keys.note_other(b'{"area": "eu", "id": 7}')

@@ -178,7 +178,7 @@ def test_a_broker_that_falls_silent_halfway_is_not_ready(ottla: Ottla) -> None:
 
 
 def test_a_slow_response_does_not_hide_a_topic_that_it_created(ottla, ottla_broker, monkeypatch):
-    monkeypatch.setattr("ottla.cli.commands.produce.sending.AUTO_CREATE_TIMEOUT_MS", 50)
+    monkeypatch.setattr("ottla.toolkit.loading.sending.AUTO_CREATE_TIMEOUT_MS", 50)
     ottla_broker.faults.delay("Metadata", 0.2)
     assert ottla("produce", "new", "-b", ottla_broker.address, stdin=b"x\n").code == 0
     assert [record.value for record in ottla_broker.records("new")] == [b"x"]

@@ -4,9 +4,9 @@ import zlib
 
 import pytest
 
-from ottla.cli.commands.produce import key_placement
 from ottla.client import sync
 from ottla.common.records.hashing import partition_for_key
+from ottla.toolkit.loading import key_placement
 from tests.cli.harness import Ottla
 
 KEYS = [f"user{number}".encode() for number in range(30)]

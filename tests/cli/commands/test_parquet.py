@@ -10,13 +10,13 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from ottla.cli.commands.produce import parquet_input
-from ottla.cli.commands.produce.input_record import InputRecord
-from ottla.cli.commands.produce.values import Conversion
 from ottla.client import sync
 from ottla.client.registry import Schema
 from ottla.common.schemas.wire import VALUE_HEADER, frame
 from ottla.tables import read_topic
+from ottla.toolkit.loading import parquet_input
+from ottla.toolkit.loading.input_record import InputRecord
+from ottla.toolkit.loading.values import Conversion
 from tests.cli.harness import Ottla
 
 NOON = datetime(2026, 5, 4, 12, tzinfo=UTC)

@@ -12,11 +12,12 @@ import click
 import pytest
 
 from ottla.cli.commands.produce import command
-from ottla.cli.commands.produce.input_record import InputRecord, runs_of
-from ottla.cli.commands.produce.sending import TopicSender
+from ottla.cli.commands.produce.sender import topic_sender
 from ottla.cli.common import input_lines
 from ottla.cli.main import main
 from ottla.client.producer.producer import ProducerSettings
+from ottla.toolkit.loading.input_record import InputRecord, runs_of
+from ottla.toolkit.loading.sending import TopicSender
 
 NOISE = random.Random(0).randbytes(300).hex()
 FUTURE = '{"value": "b", "timestamp_ms": 7000000000000}\n'
@@ -152,7 +153,7 @@ def test_the_check_can_be_interrupted_within_a_chunk():
         yield runs_of(records)
 
     async def check():
-        await TopicSender("127.0.0.1:1", "t", ProducerSettings()).check_all(chunks())  # it never connects
+        await topic_sender("127.0.0.1:1", "t", ProducerSettings()).check_all(chunks())  # it never connects
 
     with click.Context(command.produce), pytest.raises(asyncio.CancelledError):
         asyncio.run(check())

@@ -8,11 +8,11 @@ from uuid import UUID
 import pytest
 
 from ottla.cli.common import schema_registry
-from ottla.cli.common.output import Refused
-from ottla.cli.common.schema_registry import read_schema
 from ottla.client import sync
 from ottla.client.registry import RegistryClient, RegistryDeserializer
 from ottla.common.schemas import extra
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.schema_sources import read_schema
 from tests.cli.harness import Ottla
 from tests.support.ports import find_free_port
 

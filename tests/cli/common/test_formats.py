@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from ottla.cli.commands.produce.json_input import JsonParser
 from ottla.cli.common.formats import format_writer, value_writer, write_json
 from ottla.common.records.record import Record
 from ottla.model import TopicPartition
+from ottla.toolkit.loading.json_input import JsonParser
 
 T3 = TopicPartition("t", 3)
 RECORD = Record(7, 1_777_896_000_000, b"key", b"value", (("h", b"1"), ("n", None)))

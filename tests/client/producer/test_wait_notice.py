@@ -8,12 +8,12 @@ from contextlib import suppress
 
 import pytest
 
-from ottla.cli.commands.produce.input_record import InputRecord, runs_of
-from ottla.cli.commands.produce.sending import TopicSender
+from ottla.cli.commands.produce.sender import topic_sender
 from ottla.cli.common.output import SHUTDOWN_SECONDS
 from ottla.client import ProducerSettings
 from ottla.common.protocol.apis import ApiKey
 from ottla.errors import NotEnoughReplicas
+from ottla.toolkit.loading.input_record import InputRecord, runs_of
 from tests.client.scripted import BOOTSTRAP, TOPIC, ScriptedCluster, refuse, silence
 from tests.client.scripted_producer import a_producer, send_each, throttle
 
@@ -87,7 +87,7 @@ def test_an_interrupted_command_explains_its_wait_and_reports_its_loss_before_th
         await asyncio.sleep(1)
 
     async def work():
-        sender = TopicSender(BOOTSTRAP, TOPIC, ProducerSettings(batch_size=0, max_in_flight=1))
+        sender = topic_sender(BOOTSTRAP, TOPIC, ProducerSettings(batch_size=0, max_in_flight=1))
         await sender.producer.start()
         began = asyncio.get_running_loop().time()
         await asyncio.wait([asyncio.create_task(sender.send_all(chunks()))])

@@ -20,20 +20,8 @@ from ottla.acls import (
     deciding_acl,
     parse_super_users,
 )
-from ottla.cli.common.dry_runs import cluster_denial, require_api
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
-from ottla.cli.common.output import (
-    DONE,
-    FAILED,
-    Refused,
-    failed_rows,
-    print_json,
-    print_line,
-    print_table,
-    run,
-    say,
-    warn,
-)
+from ottla.cli.common.output import DONE, FAILED, failed_rows, print_json, print_line, print_table, run, say, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
@@ -41,6 +29,8 @@ from ottla.common.inputs.doubts import doubt, only_warning
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.security.acl_checks import acl_problems, host_problem, name_problem, principal_problem
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.manage.permissions import cluster_denial, require_api
 from ottla.toolkit.manage.rules import check_acls, parse_principal
 
 SUPER_USERS: Final = "super.users"

@@ -8,19 +8,9 @@ import click
 
 from ottla.cli.common.cluster_services import DATABASE, STORE, existing_cluster, with_broker_settings
 from ottla.cli.common.options import examples, json_option
-from ottla.cli.common.output import (
-    DONE,
-    FAILED,
-    Refused,
-    count_text,
-    print_json,
-    print_line,
-    print_table,
-    say,
-    say_error,
-    warn,
-)
+from ottla.cli.common.output import DONE, FAILED, count_text, print_json, print_line, print_table, say, say_error, warn
 from ottla.cli.common.progress import transfer_progress
+from ottla.toolkit.errors import Refused
 lazy from ottla.cli.serve.settings.files import Files
 lazy from ottla.common.config.broker_config import BrokerConfig
 lazy from ottla.server.cluster.data.orphans import REPRIEVE

@@ -14,7 +14,6 @@ from typing import Final
 import click
 
 from ottla.cli.common.escaping import escape_bytes
-from ottla.cli.common.input_lines import CHUNK_BYTES, read_lines
 from ottla.cli.common.options import (
     acks_option,
     bootstrap_option,
@@ -29,9 +28,7 @@ from ottla.cli.common.options import (
 from ottla.cli.common.output import (
     DONE,
     FAILED,
-    Refused,
     count_text,
-    describe_error,
     no_topic,
     print_json,
     print_line,
@@ -46,11 +43,13 @@ from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornT
 from ottla.common.inputs.doubts import doubt
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
-lazy from ottla.cli.commands.produce.input_record import InputRecord, InputRun
-lazy from ottla.cli.commands.produce.sending import TopicSender
+from ottla.toolkit.errors import Refused, describe_error
+from ottla.toolkit.loading.input_lines import CHUNK_BYTES, read_lines
+lazy from ottla.cli.commands.produce.sender import topic_sender
 lazy from ottla.cli.common.client_config import client_properties
 lazy from ottla.cli.common.open_transactions import check_unblocked, lasting_transactions
 lazy from ottla.client.consumer.consumer import Consumer
+lazy from ottla.toolkit.loading.input_record import InputRecord, InputRun
 
 BATCH_COUNT: Final = 1000
 POLL_MS: Final = 200
@@ -209,7 +208,7 @@ def import_(file: str, topic: str, partition: int, start_offset: int, acks: str,
     async def work() -> int:
         if isinstance(wrong := check_log(file).problem, WrongOffset):
             doubt(f"{file}: {wrong}; from there on, its records may be corrupt")
-        async with TopicSender(bootstrap, topic, producer_settings(acks=acks)) as sender:
+        async with topic_sender(bootstrap, topic, producer_settings(acks=acks)) as sender:
             try:
                 problem = await sender.send_all(input_records())
             finally:

@@ -15,18 +15,7 @@ from ottla.cli.common.options import (
     json_option,
     parse_setting,
 )
-from ottla.cli.common.output import (
-    DONE,
-    Refused,
-    describe_error,
-    print_json,
-    print_line,
-    print_table,
-    report_changes,
-    run,
-    say,
-    warn,
-)
+from ottla.cli.common.output import DONE, print_json, print_line, print_table, report_changes, run, say, warn
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
@@ -41,6 +30,7 @@ from ottla.common.config.effects import (
 from ottla.common.config.size_cap import CLUSTER_CAP, SINGLE_CAP
 from ottla.common.inputs.doubts import Refusal, doubt
 from ottla.errors import KafkaError
+from ottla.toolkit.errors import Refused, describe_error
 from ottla.toolkit.manage.listed_settings import Override, find_overrides, ottla_broker_settings
 lazy from ottla.cli.commands.config_help import explained
 lazy from ottla.common.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER

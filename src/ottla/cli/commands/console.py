@@ -15,13 +15,14 @@ from ottla.cli.common.client_config import client_properties, has_client_certifi
 from ottla.cli.common.https import check_exposure, no_tls_option, tls_cert_option, tls_context, tls_key_option
 from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.options import bootstrap_option, examples
-from ottla.cli.common.output import DONE, Refused, run, warn
+from ottla.cli.common.output import DONE, run, warn
 from ottla.client.config.property_rules import CLIENT_CERTIFICATES, LOGINS, REGISTRY_PREFIX
 from ottla.client.security.sasl import SaslPlain
 from ottla.common.schemas.extra import MissingExtra, require_extra
 from ottla.server.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
 from ottla.server.web.listening import CannotListen, listen, url_of
 from ottla.server.web.logins import MECHANISMS
+from ottla.toolkit.errors import Refused
 lazy from ottla.server.console.app import Console
 lazy from ottla.server.web.http_server import serve_http
 

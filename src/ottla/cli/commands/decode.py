@@ -14,21 +14,13 @@ from typing import BinaryIO, Final
 import click
 
 from ottla.cli.common.options import examples, format_time, json_option
-from ottla.cli.common.output import (
-    DONE,
-    FAILED,
-    Refused,
-    print_line,
-    print_table,
-    run_blocking,
-    say_error,
-    warn,
-)
-from ottla.cli.common.pipes import read_fully
+from ottla.cli.common.output import DONE, FAILED, print_line, print_table, run_blocking, say_error, warn
 from ottla.common.records.batch import BATCH_LENGTH_AT, LOG_OVERHEAD_BYTES, RecordBatch
 from ottla.common.records.reading import NO_LIMIT, Aborted, Damage, ReadProblem, RecordReader, split_readable
 from ottla.common.records.record import Record
+from ottla.common.system.pipes import read_fully
 from ottla.errors import CorruptMessage
+from ottla.toolkit.errors import Refused
 
 MAX_BATCH_BYTES: Final = 128 * 1024 * 1024
 _SKIP_BYTES: Final = 1024 * 1024

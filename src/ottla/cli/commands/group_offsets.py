@@ -15,7 +15,7 @@ from ottla.cli.common.options import (
     partition_option,
     position_of,
 )
-from ottla.cli.common.output import Refused, count_text, failed_rows, print_json, print_table, report_changes, run, say
+from ottla.cli.common.output import count_text, failed_rows, print_json, print_table, report_changes, run, say
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
@@ -23,8 +23,9 @@ from ottla.common.inputs.doubts import doubt
 from ottla.common.protocol.apis import ApiKey
 from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
 from ottla.model import TopicPartition
+from ottla.toolkit.errors import Refused
 lazy from ottla.acls import Operation
-lazy from ottla.cli.common.dry_runs import end_dry_run, group_denial, require_api, topic_denials
+lazy from ottla.cli.common.dry_runs import end_dry_run
 lazy from ottla.toolkit.manage.impact import Impact, impact_of_forgetting
 lazy from ottla.toolkit.manage.offset_reset import (
     STOP_MEMBERS,
@@ -34,6 +35,7 @@ lazy from ottla.toolkit.manage.offset_reset import (
     apply_reset,
     plan_reset,
 )
+lazy from ottla.toolkit.manage.permissions import group_denial, require_api, topic_denials
 lazy from ottla.toolkit.manage.positions import RESET
 
 topic_option = click.option(

@@ -13,7 +13,6 @@ from ottla.cli.common.blockages import find_blockages, warn_of_blockages
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import (
     UNKNOWN,
-    Refused,
     count_text,
     failed_rows,
     print_json,
@@ -34,6 +33,7 @@ from ottla.common.health.lag import sum_lags
 from ottla.common.inputs.wording import some
 from ottla.errors import GroupIdNotFound, KafkaError, LeaderNotAvailable
 from ottla.model import TopicPartition
+from ottla.toolkit.errors import Refused
 from ottla.toolkit.manage.lag_causes import Cause, CauseKind, find_causes
 from ottla.toolkit.manage.topic_settings import required_in, topic_settings
 from ottla.toolkit.manage.unread import (

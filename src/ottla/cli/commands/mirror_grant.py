@@ -7,9 +7,10 @@ import click
 from ottla.acls import Acl
 from ottla.cli.commands.mirror_options import SourceOptions, source_options
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
-from ottla.cli.common.output import Refused, failed_rows, print_json, print_line, run, say
+from ottla.cli.common.output import failed_rows, print_json, print_line, run, say
 from ottla.client.admin.configs import ConfigResource
 from ottla.errors import KafkaError, SecurityDisabled
+from ottla.toolkit.errors import Refused
 from ottla.toolkit.mirror.permissions import SOURCE, TARGET, needed_acls
 from ottla.toolkit.mirror.side import Side
 lazy from ottla.cli.commands.acls import ALLOW_EVERYONE, acl_fields, acl_sentence

@@ -7,11 +7,12 @@ import click
 
 from ottla.cli.common.client_config import check_ignored
 from ottla.cli.common.options import examples, json_option, parse_settings, strict_option
-from ottla.cli.common.output import DONE, Refused, print_json, print_table, report_changes, run_blocking, warn
+from ottla.cli.common.output import DONE, print_json, print_table, report_changes, run_blocking, warn
 from ottla.client.config.profiles import profile_names, profile_path, read_profile, write_profile
 from ottla.client.config.properties import PROPERTIES, ClientProperties, canonical_name, merge_properties
 from ottla.common.config.properties import read_properties
 from ottla.common.config.redaction import hide_private_keys, may_be_secret
+from ottla.toolkit.errors import Refused
 
 _PUBLIC_SECURITY: Final = re.compile(
     r"security\.protocol|sasl\.mechanism|.*\.(username|location|type|algorithm|source)"

@@ -14,7 +14,7 @@ from typing import Final
 import click
 
 from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
-from ottla.cli.common.output import DONE, UNREACHABLE, code_of, describe_error, print_json, run, say, say_error
+from ottla.cli.common.output import DONE, UNREACHABLE, code_of, print_json, run, say, say_error
 from ottla.cli.serve.supervisor import READY, read_health_socket
 from ottla.client.admin.admin import Admin, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ResourceType
@@ -38,6 +38,7 @@ from ottla.errors import (
     LeaderNotAvailable,
     UnsupportedVersion,
 )
+from ottla.toolkit.errors import describe_error
 
 FENCED_BROKERS_VERSION: Final = 2
 PROBE_TOPIC: Final = "ottla-ready-probe"

@@ -13,12 +13,13 @@ from ottla.cli.common.client_config import client_properties, has_client_certifi
 from ottla.cli.common.https import check_exposure, no_tls_option, tls_cert_option, tls_context, tls_key_option
 from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.options import bootstrap_option, examples
-from ottla.cli.common.output import DONE, Refused, run
+from ottla.cli.common.output import DONE, run
 from ottla.client.admin.admin import Admin
 from ottla.common.schemas.extra import MissingExtra, require_extra
 from ottla.errors import KafkaError
 from ottla.server.web.listening import CannotListen, listen, url_of
 from ottla.server.web.logins import MECHANISMS, LoginListener
+from ottla.toolkit.errors import Refused
 lazy from ottla.server.registry.app import CLIENT_DEFAULTS, Registry
 lazy from ottla.server.registry.errors import ApiError, UnsuitableTopic
 lazy from ottla.server.registry.storage.kafka_topic import KafkaTopic

@@ -12,23 +12,11 @@ from typing import Any, Final, NoReturn
 import click
 
 from ottla.cli.commands.schema_subjects import check_subject
-from ottla.cli.commands.schema_units import check_units
 from ottla.cli.common.options import bootstrap_option, examples, json_option, registry_option, schema_type_option
-from ottla.cli.common.output import (
-    DONE,
-    FAILED,
-    Refused,
-    count_text,
-    print_json,
-    print_line,
-    print_table,
-    print_text,
-    run,
-    say,
-)
+from ottla.cli.common.output import DONE, FAILED, count_text, print_json, print_line, print_table, print_text, run, say
 from ottla.cli.common.safety import force_option
-from ottla.cli.common.schema_registry import model_schema, read_schema, registry_client, resolve_references, using
-from ottla.cli.common.schema_source import Model, SchemaSource
+from ottla.cli.common.schema_registry import registry_client, resolve_references
+from ottla.cli.common.schema_source import SchemaSource
 from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, Verdict
@@ -36,7 +24,12 @@ from ottla.common.config.values import INT32_MAX
 from ottla.common.inputs.doubts import doubt_unless_forced
 from ottla.common.schemas.compatibility import Level
 from ottla.common.schemas.model import InvalidSchema
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.options import Model
+from ottla.toolkit.loading.schema_sources import model_schema, read_schema
+from ottla.toolkit.manage.registry_calls import using
 from ottla.toolkit.manage.schema_diff import diff_lines, readable_text
+from ottla.toolkit.manage.schema_units import check_units
 
 CONCURRENT_REQUESTS: Final = 16
 _COLORS: Final = {"+": "green", "-": "red", "@": "cyan"}

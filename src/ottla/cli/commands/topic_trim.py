@@ -12,16 +12,18 @@ from ottla.cli.common.options import (
     partition_option,
     position_of,
 )
-from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run
+from ottla.cli.common.output import failed_rows, print_json, print_table, run
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.network.metadata import TopicInfo
 from ottla.common.protocol.apis import ApiKey
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
+from ottla.toolkit.errors import Refused
 lazy from ottla.acls import Operation
-lazy from ottla.cli.common.dry_runs import end_dry_run, require_api, topic_denials
+lazy from ottla.cli.common.dry_runs import end_dry_run
 lazy from ottla.toolkit.manage.impact import Impact, impact_of_trim
+lazy from ottla.toolkit.manage.permissions import require_api, topic_denials
 lazy from ottla.toolkit.manage.positions import TRIM, Anchor, check_one_offset, resolve
 lazy from ottla.toolkit.manage.rules import trim_refusal
 lazy from ottla.toolkit.search.fetching import log_ranges

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import click
 
-from ottla.cli.commands.erase.command import erase
+from ottla.cli.commands.topic_erase import erase
 from ottla.cli.commands.topic_trim import trim
 from ottla.cli.common.options import (
     MAX_PARTITIONS,
@@ -20,9 +20,7 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import (
     DONE,
-    Refused,
     count_text,
-    describe_error,
     failed_rows,
     print_json,
     print_line,
@@ -42,6 +40,7 @@ from ottla.common.inputs.doubts import doubt
 from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
+from ottla.toolkit.errors import Refused, describe_error
 lazy from ottla.cli.commands.configs import check_are_set
 lazy from ottla.cli.common.blockages import find_blockages, warn_of_blockages
 lazy from ottla.toolkit.manage.health import ClusterHealth

@@ -9,7 +9,8 @@ from typing import Any, Final
 
 import click
 
-from ottla.cli.common.output import FAILED, UNREACHABLE, Refused, run, say_error
+from ottla.cli.common.output import FAILED, UNREACHABLE, run, say_error
+from ottla.toolkit.errors import Refused
 lazy from ottla.common.config.broker_config import parse_overrides
 lazy from ottla.common.config.environment import environment_properties
 lazy from ottla.common.config.properties import read_properties

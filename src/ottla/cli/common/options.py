@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from functools import wraps
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
 import click
 
@@ -22,6 +22,7 @@ lazy from ottla.client.network.connection_settings import ConnectionSettings
 lazy from ottla.client.network.metadata import parse_bootstrap
 lazy from ottla.client.producer.producer import ProducerSettings
 lazy from ottla.common.config.values import ConfigError
+lazy from ottla.toolkit.loading.options import BINARY, ProtoOptions
 lazy from ottla.toolkit.manage.positions import InvalidPosition, Position, Use, parse_position
 
 DEFAULT_BOOTSTRAP: Final = "localhost:9092"
@@ -41,9 +42,6 @@ MAX_PER_SECOND: Final = 1_000_000_000
 
 MAX_REQUEST_BYTES: Final = 100_000_000
 """The commands' default `max.request.size`: just below a broker's default `socket.request.max.bytes`."""
-
-BINARY: Final = "binary"
-"""The --encoding that leaves input untouched."""
 
 
 class Amount(click.FloatRange):
@@ -232,15 +230,6 @@ def schema_type_option[F: Callable[..., Any]](command: F) -> F:
         type=click.Choice(["avro", "json", "protobuf"], case_sensitive=False),
         help="The format of a schema file, if its name and content do not show it.",
     )(command)
-
-
-class ProtoOptions(NamedTuple):
-    """A local `.proto` file, the directories of its imports, and its messages for values and keys."""
-
-    file: str
-    import_paths: tuple[str, ...]
-    message: str | None
-    key_message: str | None
 
 
 def proto_options[F: Callable[..., Any]](command: F) -> F:

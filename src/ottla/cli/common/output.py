@@ -25,6 +25,8 @@ from ottla.common.inputs import wording
 from ottla.common.inputs.doubts import Doubt, Refusal
 from ottla.common.system.system import new_event_loop
 from ottla.errors import KafkaError
+from ottla.toolkit.errors import Refused, Unreachable, describe_error
+from ottla.toolkit.reporting import Reporter
 lazy from ottla.common.config.values import ConfigError
 lazy from ottla.common.protocol.primitives import EncodeError
 
@@ -46,16 +48,8 @@ UNKNOWN: Final = "-"
 """Placeholder for a missing value in a table."""
 
 
-class Refused(Exception):
-    """The command failed (exit code 1). The message is shown to the user."""
-
-    exit_code = FAILED
-
-
-class Unreachable(Refused):
-    """A service other than the cluster cannot be reached."""
-
-    exit_code = UNREACHABLE
+class InvalidCommandLine(Refused):
+    """A usage error of a command that click does not parse, such as a replacement for a script of Kafka's."""
 
 
 def no_topic(topic: str) -> Refused:
@@ -79,7 +73,7 @@ def run_blocking(work: Callable[[], int]) -> NoReturn:
     except KeyboardInterrupt:
         code = INTERRUPTED
     except Refused as error:
-        code = error.exit_code
+        code = code_of(error)
         say_error(str(error))
     except (Doubt, Refusal) as error:
         code = FAILED
@@ -116,18 +110,11 @@ def _run_until_stopped(work: Coroutine[Any, Any, int]) -> int:
                 return signals.exit_code or INTERRUPTED
 
 
-def code_of(error: KafkaError) -> int:
+def code_of(error: KafkaError | Refused) -> int:
     """Return the exit code for a command that ended with this error."""
-    return UNREACHABLE if isinstance(error, ClusterUnreachable | ConnectionLost) else FAILED
-
-
-def describe_error(error: KafkaError) -> str:
-    """Describe an error in one line, with Kafka's error name."""
-    if isinstance(error, ClusterUnreachable):
-        tried = "; ".join(f"{address} ({reason})" for address, reason in error.failures.items())
-        return f"cannot reach the cluster: tried {tried}. Is a broker running? Set its address with -b HOST:PORT"
-    text = " ".join(str(error).split()) or error.sentence
-    return f"{text} [{error.name}]"
+    if isinstance(error, InvalidCommandLine):
+        return USAGE_ERROR
+    return UNREACHABLE if isinstance(error, ClusterUnreachable | ConnectionLost | Unreachable) else FAILED
 
 
 def describe_invalid(error: ValueError) -> str:
@@ -163,6 +150,10 @@ def say_error(text: str) -> None:
 def warn(text: str) -> None:
     """Print a warning on stderr."""
     say(f"ottla: warning: {text}")
+
+
+ON_STDERR: Final = Reporter(say, warn)
+"""Prints what a tool reports."""
 
 
 def say_stopped(count: int, detail: str = "") -> None:

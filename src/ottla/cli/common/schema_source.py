@@ -4,27 +4,16 @@ import os
 import re
 import sys
 from contextlib import redirect_stdout
-from dataclasses import dataclass
 from typing import Any, Final
 lazy from pkgutil import resolve_name
 
 import click
 
+from ottla.toolkit.loading.options import Model
 lazy from ottla.client.registry.serializers import declaration_of
 lazy from ottla.client.runtime.foreign_errors import format_error
 
 _MODEL_NAME: Final = re.compile(r"\w+(?:\.\w+)*:\w+(?:\.\w+)*")
-
-
-@dataclass(frozen=True, slots=True)
-class Model:
-    """What MODULE:NAME has named. `value` is something that `RegistrySerializer` takes as its schema."""
-
-    name: str
-    value: Any
-
-    def __str__(self) -> str:
-        return self.name
 
 
 class SchemaSource(click.Path):

@@ -7,10 +7,11 @@ from typing import Final, NoReturn
 import click
 lazy import pyarrow as pa
 
-from ottla.cli.common.output import Refused, warn
+from ottla.cli.common.output import warn
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.common.tables import require_tables, table_errors
 from ottla.common.system.whole_files import replacing
+from ottla.toolkit.errors import Refused
 lazy from ottla.cli.common.rows import report_guarded
 lazy from ottla.toolkit.search.spreadsheets import FormulaGuard
 lazy from ottla.toolkit.tables.csv_text import csv_bytes, csv_header, csv_lines

@@ -10,7 +10,6 @@ from typing import Any, Final, cast
 import click
 
 from ottla.cli.common.options import (
-    ProtoOptions,
     bootstrap_option,
     cluster_settings,
     partition_option,
@@ -19,18 +18,21 @@ from ottla.cli.common.options import (
     registry_option,
     with_options,
 )
-from ottla.cli.common.output import Refused, Unreachable, no_topic
+from ottla.cli.common.output import no_topic
 from ottla.common.schemas.numerals import DECIMAL_MARKS
 from ottla.errors import UnknownTopicOrPartition
+from ottla.toolkit.errors import Refused, Unreachable
+from ottla.toolkit.loading.options import ProtoOptions
 from ottla.toolkit.manage.positions import READ_FROM, READ_UNTIL
 lazy from ottla.cli.common.client_config import client_properties
-lazy from ottla.cli.common.local_proto import load_messages
-lazy from ottla.cli.common.schema_registry import registry_client, registry_outage
+lazy from ottla.cli.common.proto_messages import load_messages
+lazy from ottla.cli.common.schema_registry import registry_client
 lazy from ottla.client.registry.client import RegistryClient
 lazy from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 lazy from ottla.client.sync import Admin
 lazy from ottla.common.schemas.extra import MissingExtra
 lazy from ottla.common.schemas.model import InvalidSchema
+lazy from ottla.toolkit.manage.registry_calls import registry_outage
 lazy from ottla.toolkit.tables.choosing import parse_type
 lazy from ottla.toolkit.tables.errors import RecordMismatch, TableError, Unfit, UnknownPolicy
 lazy from ottla.toolkit.tables.extra import require_extra

@@ -4,9 +4,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NoReturn
 
 from ottla.acls import CLUSTER_NAME, WILDCARD, Acl, Operation, Pattern, Permission, Resource
-from ottla.cli.common.output import DONE, print_line, run
+from ottla.cli.common.output import DONE, InvalidCommandLine, print_line, run
 from ottla.cli.kafka_scripts.connection import CONNECTION_OPTIONS, connected
-from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options, UnknownOption, Unsupported
+from ottla.cli.kafka_scripts.options import Options, UnknownOption, Unsupported
 from ottla.common.security.acl_checks import operation_problem
 
 _RESOURCE_OPTIONS: Final = {

@@ -4,9 +4,9 @@ import re
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
-from ottla.cli.common.output import DONE, print_line, run
+from ottla.cli.common.output import DONE, InvalidCommandLine, print_line, run
 from ottla.cli.kafka_scripts.connection import CONNECTION_OPTIONS, connected
-from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options, UnknownOption, Unsupported
+from ottla.cli.kafka_scripts.options import Options, UnknownOption, Unsupported
 from ottla.client.admin.users import ScramMechanism
 from ottla.common.config.unexpanded import check_expanded
 from ottla.common.security.sasl.scram import MIN_ITERATIONS

@@ -8,8 +8,8 @@ from typing import Final
 
 from ottla.cli.common.client_config import warn_ignored
 from ottla.cli.common.options import CLIENT_ID
-from ottla.cli.common.output import warn
-from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options
+from ottla.cli.common.output import InvalidCommandLine, warn
+from ottla.cli.kafka_scripts.options import Options
 from ottla.client.admin.admin import Admin
 from ottla.client.config.profiles import read_profile
 from ottla.client.config.properties import ClientProperties

@@ -2,13 +2,8 @@
 
 from collections.abc import Container, Mapping, Sequence
 
-from ottla.cli.common.output import USAGE_ERROR, Refused
-
-
-class InvalidCommandLine(Refused):
-    """Unlike a failure of the action, this is reported on stderr."""
-
-    exit_code = USAGE_ERROR
+from ottla.cli.common.output import InvalidCommandLine
+from ottla.toolkit.errors import Refused
 
 
 class UnknownOption(InvalidCommandLine):

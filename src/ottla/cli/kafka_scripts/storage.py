@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final, NoReturn
 
-from ottla.cli.common.output import DONE, Refused, print_line, run_blocking, warn
-from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options, UnknownOption, Unsupported
+from ottla.cli.common.output import DONE, InvalidCommandLine, print_line, run_blocking, warn
+from ottla.cli.kafka_scripts.options import Options, UnknownOption, Unsupported
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.settings.decision import Decision
 from ottla.cli.serve.settings.files import Files
@@ -22,6 +22,7 @@ from ottla.common.system.file_modes import closed_to_others
 from ottla.common.system.random_ids import random_uuid
 from ottla.model import format_uuid
 from ottla.server.storage.tools.ownership import give_to_owner
+from ottla.toolkit.errors import Refused
 
 _WITH_VALUE: Final = ("cluster-id", "add-scram", "config", "initial-controllers")
 _FLAGS: Final = ("ignore-formatted", "standalone", "no-initial-controllers")  # a single broker is its own controller

@@ -8,7 +8,6 @@ from typing import Final
 import click
 
 from ottla.cli.common.options import (
-    ProtoOptions,
     bootstrap_option,
     delimiter_option,
     examples,
@@ -21,6 +20,7 @@ from ottla.cli.common.output import run, warn
 from ottla.common.clock import SystemClock
 from ottla.common.inputs.doubts import doubt
 from ottla.model import IsolationLevel
+from ottla.toolkit.loading.options import ProtoOptions
 from ottla.toolkit.manage.positions import END, READ_FROM, START, Anchor, Position, Use, check_order
 lazy from ottla.cli.commands.consume.decoding import Registry, SchemaDecoder
 lazy from ottla.cli.commands.consume.group import GroupReader
@@ -29,7 +29,7 @@ lazy from ottla.cli.commands.consume.share import ShareReader
 lazy from ottla.cli.commands.consume.standalone import ReadRange, StandaloneReader
 lazy from ottla.cli.common.client_config import client_properties, is_given
 lazy from ottla.cli.common.formats import Writer, format_writer, value_writer, write_json
-lazy from ottla.cli.common.local_proto import load_messages
+lazy from ottla.cli.common.proto_messages import load_messages
 lazy from ottla.cli.common.schema_registry import registry_client
 lazy from ottla.client.consumer.fetch_settings import FetchSettings
 lazy from ottla.client.group.membership import GroupSettings

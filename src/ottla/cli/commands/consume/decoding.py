@@ -15,7 +15,7 @@ from ottla.common.schemas.model import InvalidValue, SchemaType
 from ottla.model import TopicPartition
 from ottla.toolkit.search.decoding import may_name_schema
 from ottla.toolkit.search.parts import Part
-lazy from ottla.cli.common.local_proto import LocalMessage
+lazy from ottla.toolkit.loading.local_proto import LocalMessage
 
 MAX_WARNINGS: Final = 100
 

@@ -13,7 +13,7 @@ from ottla.cli.commands.consume.printing import PendingBatch, Printer, reader_ex
 from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.commands.consume.standalone import ReadRange
 from ottla.cli.common.formats import Writer
-from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
+from ottla.cli.common.output import DONE, count_text, no_topic, say, warn
 from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer, core_of
 from ottla.client.consumer.fetch_settings import FetchSettings
@@ -32,6 +32,7 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import TopicPartition
+from ottla.toolkit.errors import describe_error
 from ottla.toolkit.manage.positions import Anchor
 
 POLL_MS: Final = 500

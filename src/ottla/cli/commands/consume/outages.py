@@ -9,13 +9,14 @@ from typing import Final
 
 from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import cluster_settings
-from ottla.cli.common.output import describe_error, say, warn
+from ottla.cli.common.output import say, warn
 from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.errors import BlockedByTransaction, about_partition
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.errors import CorruptMessage, KafkaError
+from ottla.toolkit.errors import describe_error
 from ottla.toolkit.manage.gaps import error_at_gap
 
 REPORT_SECONDS: Final = 10.0

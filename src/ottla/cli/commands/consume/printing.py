@@ -13,11 +13,12 @@ from itertools import accumulate
 from typing import Final
 
 from ottla.cli.common.formats import Writer
-from ottla.cli.common.output import Refused, say_stopped
-from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
+from ottla.cli.common.output import say_stopped
 from ottla.common.records.record import Record
+from ottla.common.system.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.common.system.system import IS_WINDOWS, writable_bytes
 from ottla.model import TopicPartition
+from ottla.toolkit.errors import Refused
 
 WRITE_SECONDS: Final = 0.2
 YIELD_SECONDS: Final = 0.01

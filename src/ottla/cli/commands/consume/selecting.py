@@ -5,10 +5,11 @@ import shlex
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final, NamedTuple
 
-from ottla.cli.common.output import FAILED, Refused, count_text, say_error, warn
+from ottla.cli.common.output import FAILED, count_text, say_error, warn
 from ottla.common.inputs.doubts import Doubt, doubt
 from ottla.common.records.record import Record
 from ottla.model import TopicPartition
+from ottla.toolkit.errors import Refused
 from ottla.toolkit.search.errors import Unexaminable
 from ottla.toolkit.search.unexamined import Unexamined, UnexaminedRecord
 lazy from ottla.cli.commands.consume.decoding import SchemaDecoder

@@ -14,12 +14,13 @@ from typing import Final
 
 from ottla.cli.commands.host.machine import SETTINGS, HostFile, Machine
 from ottla.cli.commands.host.mail import Mail, find_own_name
-from ottla.cli.common.output import Refused, say, warn
+from ottla.cli.common.output import say, warn
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.https import uses_https
 from ottla.common.config.properties import read_properties
 from ottla.common.system.addresses import format_address
 from ottla.server.web.listening import parse_address, reachable_host
+from ottla.toolkit.errors import Refused
 
 SERVICES: Final = ("prometheus", "prometheus-alertmanager")
 """Debian gives each program, its package and its unit the same name."""

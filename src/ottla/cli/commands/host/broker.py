@@ -17,12 +17,13 @@ from ottla.cli.commands.host.machine import (
     HostFile,
     Machine,
 )
-from ottla.cli.common.output import Refused, say
+from ottla.cli.common.output import say
 from ottla.common.config.properties import format_properties
 from ottla.common.config.size_cap import SINGLE_CAP
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.common.security.tls.stores import TRUSTSTORE_LOCATION
 from ottla.common.system.addresses import format_address
+from ottla.toolkit.errors import Refused
 
 _PORT: Final = 9092
 _HOW_TO_CHANGE: Final = (

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from ottla.cli.commands.host.alerts import end_alert, raise_alert
 from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_USER, SETTINGS, HostFile, Machine
 from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT, renewal_script
-from ottla.cli.common.output import Refused, say, warn
+from ottla.cli.common.output import say, warn
 from ottla.client.config.properties import merge_properties
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.files import read_text
@@ -17,6 +17,7 @@ from ottla.common.security.tls.contexts import client_context
 from ottla.common.security.tls.stores import CHAIN_LOCATION, KEY_LOCATION, TRUSTSTORE_LOCATION, load_key_store
 from ottla.common.security.tls.trial import find_rejection
 from ottla.server.engines.host_name import local_host_name
+from ottla.toolkit.errors import Refused
 
 AUTHORITY: Final = "/etc/ottla/ca.pem"
 _CERTBOT: Final = "/etc/letsencrypt"

@@ -13,11 +13,12 @@ from typing import Final, NamedTuple
 from ottla.cli.commands.host.alerts import end_alert, raise_alert
 from ottla.cli.commands.host.machine import Machine
 from ottla.cli.commands.host.repository import Repository, Snapshot
-from ottla.cli.common.output import Refused, count_text, say, warn
+from ottla.cli.common.output import count_text, say, warn
 from ottla.model import METADATA_PARTITION
 from ottla.server.broker.metadata.restore_mark import read_restore_mark
 from ottla.server.storage.fs.read_only import read_only_filesystem
 from ottla.server.storage.logdir.directory import META_PROPERTIES, LocalLogDirectory
+from ottla.toolkit.errors import Refused
 lazy from ottla.server.engines.expected_logs import read_metadata
 
 _ALERT: Final = "OttlaBackupsMixed"

@@ -9,7 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ottla.cli.common.output import Refused, say, warn
+from ottla.cli.common.output import say, warn
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
 from ottla.common.config.properties import read_properties
@@ -17,6 +17,7 @@ from ottla.common.system.whole_files import replacing
 from ottla.server.storage.backup.files import LocalBackupFiles
 from ottla.server.storage.logdir.directory import META_PROPERTIES
 from ottla.server.storage.partitions.registry import directory_paths
+from ottla.toolkit.errors import Refused
 
 SETTINGS: Final = "/etc/ottla/server.properties"
 ADMIN_LOGIN: Final = "/etc/ottla/admin.properties"

@@ -7,10 +7,10 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final
 
-from ottla.cli.common.output import Refused, Unreachable
 from ottla.common.security.tls.contexts import client_context
 from ottla.common.system.addresses import is_loopback_address
 from ottla.server.web.listening import parse_address
+from ottla.toolkit.errors import Refused, Unreachable
 
 _TLS_PORT: Final = 465
 """On this port, Alertmanager uses TLS from the start."""

@@ -6,9 +6,10 @@ from typing import Final
 
 from ottla.cli.commands.host.machine import Machine
 from ottla.cli.commands.host.repository import ENVIRONMENT_FILE, Repository
-from ottla.cli.common.output import Refused, say, warn
+from ottla.cli.common.output import say, warn
 from ottla.common.config.properties import read_properties
 from ottla.server.storage.logdir.directory import META_PROPERTIES
+from ottla.toolkit.errors import Refused
 
 _TIMER: Final = "ottla-backup.timer"
 

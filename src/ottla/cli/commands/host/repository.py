@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from ottla.cli.commands.host.machine import HostFile, Machine
-from ottla.cli.common.output import Refused, say
+from ottla.cli.common.output import say
 from ottla.server.storage.backup.files import MANIFEST_FILE
+from ottla.toolkit.errors import Refused
 
 ENVIRONMENT_FILE: Final = "/etc/ottla/restic.env"
 _ASSIGNMENT: Final = re.compile(

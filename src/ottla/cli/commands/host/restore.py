@@ -24,10 +24,11 @@ from ottla.cli.commands.host.machine import (
 )
 from ottla.cli.commands.host.nightly import turn_backup_off, wait_for_backup
 from ottla.cli.commands.host.repository import Repository, Snapshot
-from ottla.cli.common.output import Refused, say, warn
+from ottla.cli.common.output import say, warn
 from ottla.server.storage.backup.files import LocalBackupFiles
 from ottla.server.storage.backup.state import CopyState, read_state
 from ottla.server.storage.tools.ownership import give_to_owner
+from ottla.toolkit.errors import Refused
 
 FETCHED: Final = "/var/lib/ottla-fetched"
 _FAILED_MARKER: Final = "restore-failed"

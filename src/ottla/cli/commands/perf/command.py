@@ -13,7 +13,8 @@ from ottla.cli.common.options import (
     producer_options,
     producer_settings,
 )
-from ottla.cli.common.output import DONE, Refused, count_text, print_json, print_line, run, say
+from ottla.cli.common.output import DONE, count_text, print_json, print_line, run, say
+from ottla.toolkit.errors import Refused
 lazy from ottla.cli.commands.perf.latencies import figures_line
 lazy from ottla.cli.commands.perf.workloads import consume_load, measure_latency, produce_load
 

@@ -14,12 +14,13 @@ from typing import Final
 from ottla.cli.commands.perf.latencies import Latencies, timed_each
 from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import cluster_settings, producer_settings
-from ottla.cli.common.output import Refused, count_text, say_stopped
+from ottla.cli.common.output import count_text, say_stopped
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
+from ottla.toolkit.errors import Refused
 
 POLL_MS: Final = 100
 """Poll timeout. The last offsets may be transaction markers or compacted, in which case no record arrives."""

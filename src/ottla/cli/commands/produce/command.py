@@ -13,15 +13,11 @@ from typing import Final
 
 import click
 
-from ottla.cli.commands.produce.file_types import form_of
-from ottla.cli.commands.produce.options import CsvOptions, SchemaOptions, csv_options, schema_options
-from ottla.cli.commands.produce.reading import InputReader, regular_size
+from ottla.cli.commands.produce.options import csv_options, schema_options
 from ottla.cli.commands.produce.report import ProduceReport
-from ottla.cli.commands.produce.sending import TopicSender
-from ottla.cli.commands.produce.values import Conversion
+from ottla.cli.commands.produce.sender import topic_sender
 from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import (
-    BINARY,
     bootstrap_option,
     delimiter_option,
     encoding_option,
@@ -31,19 +27,25 @@ from ottla.cli.common.options import (
     producer_options,
     producer_settings,
 )
-from ottla.cli.common.output import DONE, code_of, run, say
+from ottla.cli.common.output import DONE, ON_STDERR, code_of, run, say
 from ottla.cli.common.progress import no_progress, transfer_progress
 from ottla.client.producer.producer import ACKS
 from ottla.common.inputs.doubts import confirm_by_name, doubt
 from ottla.common.inputs.mistakes import Mistake
-from ottla.errors import KafkaError
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.file_types import form_of
+from ottla.toolkit.loading.options import BINARY, CsvOptions, SchemaOptions
+from ottla.toolkit.loading.reading import InputReader, regular_size
+from ottla.toolkit.loading.values import Conversion
 from ottla.toolkit.manage.internal_topics import harm_if_internal
 lazy from ottla.cli.commands.produce.dry_run import dry_run
-lazy from ottla.cli.commands.produce.encoding import NoSchema, load_encoder, local_encoders
-lazy from ottla.cli.commands.produce.replay import Replayer
+lazy from ottla.cli.common.proto_messages import load_messages
 lazy from ottla.cli.common.schema_registry import registry_client, registry_url
 lazy from ottla.cli.common.tables import require_tables
+lazy from ottla.client.registry.client import RegistryClient
 lazy from ottla.client.registry.serializers import Encoding
+lazy from ottla.toolkit.loading.encoding import NoSchema, load_encoder, local_encoders
+lazy from ottla.toolkit.loading.replay import Replayer
 lazy from ottla.toolkit.search.decoding import has_value_schema
 
 SUBJECT_SECONDS: Final = 2.0
@@ -204,6 +206,7 @@ def produce(
         csv=csv,
         conversion=Conversion(key_fields) if key_fields else None,
         skip_records=skip_records,
+        reporter=ON_STDERR,
     )
     settings = producer_settings(
         allow_transactions=True, transactional_id=f"ottla-produce-{os.urandom(8).hex()}" if transactional else None
@@ -220,7 +223,7 @@ def produce(
         if schemas.key or schemas.value or schemas.proto or form == "json":
             conversion = await _conversion(topic, key_fields, schemas, is_json=form == "json", registers=not is_dry_run)
             source = replace(reader, conversion=conversion)
-        sender = TopicSender(bootstrap, topic, settings, is_quiet=quiet)
+        sender = topic_sender(bootstrap, topic, settings, is_quiet=quiet)
         sender.checks_keys = client_properties().get("partitioner") is None
         if encoding != BINARY and not (schemas.value or schemas.proto):
             sender.plain_value_doubt = await _plain_value_doubt(topic)
@@ -250,7 +253,7 @@ def produce(
         report.show(problem)
         if problem is None:
             return DONE
-        return code_of(problem) if isinstance(problem, KafkaError) else problem.exit_code
+        return code_of(problem)
 
     with _fewer_collections():
         run(work())
@@ -283,7 +286,7 @@ async def _conversion(
     topic: str, key_fields: Sequence[str], schemas: SchemaOptions, *, is_json: bool, registers: bool
 ) -> Conversion:
     """JSON input may name its own schemas, so it needs no subject, and the registry only if it does name one."""
-    local = {} if schemas.proto is None else local_encoders(schemas.proto, schemas.decimal_mark)
+    local = {} if schemas.proto is None else local_encoders(load_messages(schemas.proto), schemas.decimal_mark)
     connect, encoders, missing = cache(registry_client), dict(local), {}
     for name, choice in (("key", schemas.key), ("value", schemas.value)):
         if choice is not None:
@@ -296,7 +299,14 @@ async def _conversion(
                     raise
                 missing[name] = str(error)
     prepared = {name: one.encoding for name, one in encoders.items() if isinstance(one.encoding, Encoding)}
-    replayer = Replayer(connect, topic, schemas, prepared) if is_json and registry_url() else None
+
+    def connect_midway() -> RegistryClient:
+        try:
+            return connect()
+        except click.ClickException as error:  # earlier records must still be delivered
+            raise Refused(error.message) from None
+
+    replayer = Replayer(connect_midway, topic, schemas, prepared) if is_json and registry_url() else None
     return Conversion(key_fields, encoders.get("key"), encoders.get("value"), replayer, missing, local.keys())
 
 

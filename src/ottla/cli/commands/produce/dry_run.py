@@ -6,12 +6,12 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
-from ottla.cli.commands.produce.input_record import InputRecord, InputRun
-from ottla.cli.commands.produce.sending import TopicSender
-from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import DONE, count_text, print_json, print_line, say
 from ottla.common.inputs.json_lines import json_field
 from ottla.common.inputs.wording import shortened
+from ottla.toolkit.loading.input_record import InputRecord, InputRun
+from ottla.toolkit.loading.sending import TopicSender
+from ottla.toolkit.loading.values import Conversion
 
 _SHOWN_CHARACTERS: Final = 1000
 

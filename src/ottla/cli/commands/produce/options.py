@@ -1,45 +1,15 @@
 """The options of `ottla produce` for CSV and for schemas. Each group reaches the command as one argument."""
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable
 from functools import wraps
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 import click
 
-from ottla.cli.common.options import ProtoOptions, proto_options, registry_option, schema_type_option, with_options
-from ottla.cli.common.schema_source import Model, SchemaSource
+from ottla.cli.common.options import proto_options, registry_option, schema_type_option, with_options
+from ottla.cli.common.schema_source import SchemaSource
+from ottla.toolkit.loading.options import CsvOptions, Model, ProtoOptions, SchemaChoice, SchemaOptions
 lazy from ottla.cli.common.client_config import is_given
-
-
-@dataclass(frozen=True, slots=True)
-class CsvOptions:
-    """How to read CSV. None stands for what the file shows."""
-
-    separator: str | None = None
-    skip_lines: int = 0
-    skip_footer: int = 0
-    has_quotes: bool = True
-    columns: Sequence[str] | None = None
-    dropped: Sequence[str] = ()
-
-
-class SchemaChoice(NamedTuple):
-    """The schema for keys or values: a file or a model to register, or a version that the subject has."""
-
-    file: str | Model | None
-    subject: str | None
-    kind: str | None
-    message: str | None = None
-
-
-class SchemaOptions(NamedTuple):
-    """The schemas to encode with; None leaves keys or values as they are, unless `proto` has a message for them."""
-
-    key: SchemaChoice | None
-    value: SchemaChoice | None
-    decimal_mark: str | None
-    proto: ProtoOptions | None = None
 
 
 def csv_options[F: Callable[..., Any]](command: F) -> F:

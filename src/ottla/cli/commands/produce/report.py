@@ -2,9 +2,10 @@
 
 import time
 
-from ottla.cli.commands.produce.sending import REJECTIONS, TopicSender
-from ottla.cli.common.output import Refused, count_text, describe_error, print_json, say, say_error
+from ottla.cli.common.output import count_text, print_json, say, say_error
 from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.toolkit.errors import Refused, describe_error
+from ottla.toolkit.loading.sending import REJECTIONS, TopicSender
 
 
 class ProduceReport:

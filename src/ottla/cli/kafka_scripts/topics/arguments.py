@@ -4,8 +4,9 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from ottla.cli.common.output import Refused
-from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options
+from ottla.cli.common.output import InvalidCommandLine
+from ottla.cli.kafka_scripts.options import Options
+from ottla.toolkit.errors import Refused
 
 USAGE: Final = """\
 Usage: kafka-topics --bootstrap-server HOST:PORT [--command-config FILE] ACTION

@@ -5,19 +5,8 @@ from collections.abc import Sequence
 
 from ottla._build import version_line
 from ottla.cli.common.options import MAX_REPLICAS
-from ottla.cli.common.output import (
-    DONE,
-    FAILED,
-    Refused,
-    describe_error,
-    describe_os_error,
-    print_line,
-    run,
-    say,
-    warn,
-)
+from ottla.cli.common.output import DONE, FAILED, InvalidCommandLine, describe_os_error, print_line, run, say, warn
 from ottla.cli.kafka_scripts.connection import connect, new_admin
-from ottla.cli.kafka_scripts.options import InvalidCommandLine
 from ottla.cli.kafka_scripts.topics.arguments import USAGE, Arguments
 from ottla.cli.kafka_scripts.topics.describe import print_topics
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, NewTopic
@@ -35,6 +24,7 @@ from ottla.common.protocol.messages.create_partitions import (
 )
 from ottla.errors import KafkaError, TopicAlreadyExists
 from ottla.model import ZERO_TOPIC_ID, parse_uuid
+from ottla.toolkit.errors import Refused, describe_error
 from ottla.toolkit.manage.rules import check_group_names
 
 

@@ -17,14 +17,14 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from ottla.cli.common.output import Refused
-from ottla.cli.common.schema_source import Model
 from ottla.client.registry.pydantic_models.model_types import classes_of, models_of
 from ottla.client.registry.pydantic_models.reader import ModelReader
 from ottla.client.registry.pydantic_models.writer import ModelWriter
 from ottla.client.runtime.foreign_errors import format_error
 from ottla.common.schemas.model import InvalidValue
 from ottla.common.schemas.shapes import Kind, Shape
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.options import Model
 
 
 def read_back(model: Model, title: str | None, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:

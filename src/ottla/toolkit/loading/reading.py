@@ -11,20 +11,21 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import BinaryIO, Final
 
-from ottla.cli.commands.produce.input_record import InputRecord, InputRun, runs_of
-from ottla.cli.commands.produce.json_documents import JsonStart
-from ottla.cli.commands.produce.options import CsvOptions
-from ottla.cli.commands.produce.values import Conversion
-from ottla.cli.common.input_lines import read_lines, read_whole, with_start
-from ottla.cli.common.options import BINARY
-from ottla.cli.common.output import Refused, count_text
 from ottla.common.inputs.doubts import Doubt, doubt
 from ottla.common.inputs.mistakes import Mistake
+from ottla.common.inputs.wording import count_text
 from ottla.common.records.record import Headers
 from ottla.errors import MessageTooLarge
-lazy from ottla.cli.commands.produce.csv_input import CsvRows, read_rows
-lazy from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
-lazy from ottla.cli.commands.produce.parquet_input import ParquetInput
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.input_lines import read_lines, read_whole, with_start
+from ottla.toolkit.loading.input_record import InputRecord, InputRun, runs_of
+from ottla.toolkit.loading.json_documents import JsonStart
+from ottla.toolkit.loading.options import BINARY, CsvOptions
+from ottla.toolkit.loading.values import Conversion
+from ottla.toolkit.reporting import Reporter
+lazy from ottla.toolkit.loading.csv_input import CsvRows, read_rows
+lazy from ottla.toolkit.loading.json_input import DecodedRecord, JsonParser
+lazy from ottla.toolkit.loading.parquet_input import ParquetInput
 
 _JSON_BYTES_PER_BYTE: Final = len(r"\u0000")
 _JSON_ENVELOPE_BYTES: Final = 4096
@@ -45,6 +46,7 @@ class InputReader:
     keep_partition: bool
     delimiter: bytes
     encoding: str | None
+    reporter: Reporter
     csv: CsvOptions = field(default_factory=CsvOptions)
     conversion: Conversion | None = None
     skip_records: int = 0
@@ -98,7 +100,8 @@ class InputReader:
             common.value = value.removeprefix(codecs.BOM_UTF8) if conversion.reads_values else value
             yield runs_of(self._converted([common]))
         elif self.form == "csv":
-            async for runs in read_rows(stream, source, max_bytes, self.encoding, self.csv, is_checked=is_checked):
+            rows = read_rows(stream, source, max_bytes, self.encoding, self.csv, self.reporter, is_checked=is_checked)
+            async for runs in rows:
                 yield self._converted_rows(runs, common, conversion)
         elif self.form == "parquet":
             file = ParquetInput(common, conversion, self.csv.dropped, keep_partition=self.keep_partition)
@@ -129,7 +132,7 @@ class InputReader:
         number = 1
         try:
             async for lines, is_whole in with_start(
-                chunks, source, lambda held: checks_start and start.needs_more(held)
+                chunks, source, lambda held: checks_start and start.needs_more(held), self.reporter.warn
             ):
                 if number == 1 and checks_start:
                     start.check(lines, is_whole)

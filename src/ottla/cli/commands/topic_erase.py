@@ -1,20 +1,34 @@
 """The options and the report of `ottla topics erase`."""
 
 import base64
-from collections.abc import Callable, Sequence
-from contextlib import aclosing
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import aclosing, closing, contextmanager
 from functools import partial
 from typing import Final
 
 import click
 
 from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
-from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, run, say, say_error, warn
+from ottla.cli.common.output import (
+    DONE,
+    FAILED,
+    ON_STDERR,
+    count_text,
+    print_json,
+    print_line,
+    run,
+    say,
+    say_error,
+    warn,
+)
 from ottla.common.inputs.doubts import is_strict
-lazy from ottla.cli.commands.erase.erasure import Erasure
-lazy from ottla.cli.commands.erase.keys import MAX_SIMILAR, Keys, key_name
-lazy from ottla.cli.commands.erase.likeness import key_text
+from ottla.toolkit.errors import Refused
+lazy from ottla.cli.common.progress import no_progress, progress_bar
 lazy from ottla.client.producer.producer import Producer, ProducerSettings
+lazy from ottla.toolkit.erasure.erasure import Erasure
+lazy from ottla.toolkit.erasure.keys import MAX_SIMILAR, Keys, key_name
+lazy from ottla.toolkit.erasure.likeness import key_text
 lazy from ottla.toolkit.manage.internal_topics import harm_if_internal
 lazy from ottla.toolkit.mirror.side import Side
 
@@ -79,11 +93,17 @@ def erase(
         settings = ProducerSettings(enable_idempotence=False)  # a repeated tombstone does no harm
         producer: Producer[bytes, bytes] = Producer(bootstrap, settings=settings, cluster=cluster_settings())
         async with aclosing(Side(bootstrap, cluster_settings())) as side, producer:
-            erasure = Erasure(side, producer, name, keys, timeout_seconds)
+            erasure = Erasure(side, producer, name, keys, timeout_seconds, ON_STDERR, _scan_progress)
             await erasure.run()
         return _report(name, keys, erasure, needs_keys=is_strict() and not if_exists, as_json=as_json)
 
     run(work())
+
+
+@contextmanager
+def _scan_progress(total: int) -> Iterator[Callable[[int], None]]:
+    with closing(progress_bar(total) if sys.stderr.isatty() else no_progress()) as progress:
+        yield progress.advance
 
 
 def _decode(texts: Sequence[str], decode: Callable[[str], bytes], option: str) -> list[bytes]:

@@ -6,19 +6,18 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from ottla.cli.commands.produce.input_record import InputRecord
-from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
-from ottla.cli.common.output import Refused
 from ottla.common.config.values import INT32_MAX
 from ottla.common.inputs.doubts import doubt
 from ottla.common.inputs.mistakes import Mistake
-from ottla.common.inputs.times import doubt_about
+from ottla.common.inputs.times import MAX_TIMESTAMP_MS, doubt_about
 from ottla.common.records.record import Headers
 from ottla.common.schemas.json_keys import Repeating
 from ottla.common.schemas.json_text import InvalidJson, Number, compact, load_value
 from ottla.common.schemas.model import SchemaType
 from ottla.common.schemas.wire import unframe
 from ottla.model import NO_TIMESTAMP_MS
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.input_record import InputRecord
 
 _RECORD_FIELDS: Final = frozenset(
     {"key", "key_base64", "value", "value_base64", "headers", "timestamp_ms", "topic", "partition", "offset"}
@@ -97,7 +96,7 @@ class JsonParser:
         headers = fields.get("headers") or []
         if not isinstance(headers, list):
             raise ValueError('"headers" must be a list of {"name": ..., "value": ...}')
-        partition = _integer(fields, "partition", 0, MAX_PARTITIONS) if self._keep_partition else None
+        partition = _integer(fields, "partition", 0, INT32_MAX) if self._keep_partition else None
         timestamp_ms = _integer(fields, "timestamp_ms", NO_TIMESTAMP_MS, MAX_TIMESTAMP_MS)
         is_copy = "topic" in fields and "partition" in fields  # a copy keeps the timestamp that was stored
         if (

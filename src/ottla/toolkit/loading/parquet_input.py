@@ -13,15 +13,15 @@ from typing import Any, BinaryIO, Final
 import pyarrow as pa
 from pyarrow import parquet
 
-from ottla.cli.commands.produce.encoding import SchemaEncoder
-from ottla.cli.commands.produce.input_record import InputRecord
-from ottla.cli.commands.produce.record_columns import check_record_columns
-from ottla.cli.commands.produce.values import Conversion
-from ottla.cli.common.output import Refused
 from ottla.common.inputs.doubts import doubt, only_warning
 from ottla.common.inputs.mistakes import Mistake
 from ottla.common.inputs.times import IMPLAUSIBLE
 from ottla.common.schemas.wire import KEY_HEADER, VALUE_HEADER
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.encoding import SchemaEncoder
+from ottla.toolkit.loading.input_record import InputRecord
+from ottla.toolkit.loading.record_columns import check_record_columns
+from ottla.toolkit.loading.values import Conversion
 from ottla.toolkit.tables.errors import Unfit
 from ottla.toolkit.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RECORD_COLUMNS, RESERVED
 from ottla.toolkit.tables.printing import Spelling, json_texts

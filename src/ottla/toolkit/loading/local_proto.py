@@ -4,18 +4,20 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-import click
-
-from ottla.cli.common.options import ProtoOptions
-from ottla.cli.common.output import Refused
-from ottla.cli.common.schema_registry import read_schema
 from ottla.common.schemas.extra import MissingExtra, require_extra
 from ottla.common.schemas.limits import MAX_REFERENCE_DEPTH
 from ottla.common.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType, Source
 from ottla.common.schemas.parsing import parse
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.options import ProtoOptions
+from ottla.toolkit.loading.schema_sources import read_schema
 lazy from ottla.common.schemas.protobuf.built_in import built_in_texts
 lazy from ottla.common.schemas.protobuf.outline import outline
 lazy from ottla.common.schemas.protobuf.schema import ProtobufSchema
+
+
+class AmbiguousMessage(Refused):
+    """The file declares several messages, and the options choose none."""
 
 
 class LocalMessage:
@@ -43,8 +45,8 @@ class LocalMessage:
         return self.parsed.has_unknown_fields(self._indexes + data)
 
 
-def load_messages(options: ProtoOptions) -> dict[str, LocalMessage]:
-    """Return the messages for "key" and "value", as far as the options select them. Raises `click.ClickException`."""
+def read_messages(options: ProtoOptions) -> dict[str, LocalMessage]:
+    """Return the messages for "key" and "value", as far as the options select them. Raises `Refused`."""
     file = options.file
     directories = [*map(Path, options.import_paths), Path(file).parent, Path()]
     chosen = {"key": options.key_message} if options.key_message else {}
@@ -55,12 +57,12 @@ def load_messages(options: ProtoOptions) -> dict[str, LocalMessage]:
         messages = {part: LocalMessage(file, source, parsed, name) for part, name in chosen.items()}
         if options.message or not chosen:
             if not options.message and len(names := parsed.message_names(nested=False)) > 1:
-                raise click.UsageError(f"{file} declares {', '.join(names[:20])}; choose one with --message")
+                raise AmbiguousMessage(f"{file} declares {', '.join(names[:20])}; choose one with --message")
             messages["value"] = LocalMessage(file, source, parsed, options.message)
-    except (MissingExtra, Refused) as error:
-        raise click.ClickException(str(error)) from None
+    except MissingExtra as error:
+        raise Refused(str(error)) from None
     except (InvalidSchema, InvalidValue, OSError) as error:
-        raise click.ClickException(f"{file}: {error}") from None
+        raise Refused(f"{file}: {error}") from None
     return messages
 
 

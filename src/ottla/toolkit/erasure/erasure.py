@@ -5,32 +5,31 @@ allow for a key that is written again, for new partitions, or for an earlier run
 """
 
 import asyncio
-import sys
 import time
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from typing import Final
 
 from ottla.acls import Operation
-from ottla.cli.commands.erase.keys import Keys, key_name
-from ottla.cli.commands.erase.scan import Scan
-from ottla.cli.commands.erase.settings import SettingsForbidden, TemporarySettings
-from ottla.cli.common.dry_runs import topic_denials
-from ottla.cli.common.output import Refused, count_text, describe_error, say, warn
-from ottla.cli.common.progress import no_progress, progress_bar
 from ottla.client.network.metadata import PartitionInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.requests.results import or_raise
 from ottla.common.config.erasure_mark import ROLL_MS
 from ottla.common.config.values import INT64_MAX
 from ottla.common.inputs.times import ExactTime
-from ottla.common.inputs.wording import some
+from ottla.common.inputs.wording import count_text, some
 from ottla.errors import InvalidTimestamp, KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.toolkit.erasure.keys import Keys, key_name
+from ottla.toolkit.erasure.scan import Scan
+from ottla.toolkit.erasure.settings import SettingsForbidden, TemporarySettings
+from ottla.toolkit.errors import Refused, describe_error
+from ottla.toolkit.manage.permissions import topic_denials
 from ottla.toolkit.manage.topic_settings import source_in
 from ottla.toolkit.mirror.model import wall_ms
 from ottla.toolkit.mirror.side import Side
+from ottla.toolkit.reporting import Reporter
 
 POLL_SECONDS: Final = 1.0
 ROLL_AGAIN_SECONDS: Final = 20.0
@@ -38,12 +37,22 @@ ROLL_AGAIN_SECONDS: Final = 20.0
 MAX_ROUNDS: Final = 3
 """How often the values of a key that keeps being written are erased."""
 
+type ShowProgress = Callable[[int], AbstractContextManager[Callable[[int], None]]]
+"""Takes the number of offsets that a scan will read, and provides a function that counts those it has read."""
+
 
 class Erasure:
-    """One run of the command."""
+    """One attempt to erase the keys."""
 
     def __init__(
-        self, side: Side, producer: Producer[bytes, bytes], topic: str, keys: Keys, timeout_seconds: float
+        self,
+        side: Side,
+        producer: Producer[bytes, bytes],
+        topic: str,
+        keys: Keys,
+        timeout_seconds: float,
+        reporter: Reporter,
+        show_progress: ShowProgress,
     ) -> None:
         self.erased: Counter[bytes] = Counter()
         """The number of values that the leaders had of each key."""
@@ -56,7 +65,9 @@ class Erasure:
         self._topic = topic
         self._keys = keys
         self._timeout_seconds = timeout_seconds
-        self._settings = TemporarySettings(side, topic)
+        self._settings = TemporarySettings(side, topic, reporter)
+        self._reporter = reporter
+        self._show_progress = show_progress
         self._out_of_sync: list[str] = []
         self._too_far_ahead: set[TopicPartition] = set()
 
@@ -95,7 +106,9 @@ class Erasure:
             await self._settings.restore(is_mirror=self.source is not None)
         except (KafkaError, Refused) as error:
             cause = f": {describe_error(error)}" if isinstance(error, KafkaError) else ""
-            warn(f"{self._topic} may have temporary compaction settings until this command is run again{cause}")
+            self._reporter.warn(
+                f"{self._topic} may have temporary compaction settings until this command is run again{cause}"
+            )
 
     async def _erase(self) -> None:
         rounds = 0
@@ -104,7 +117,7 @@ class Erasure:
                 names = some(sorted({key_name(key) for scan in scans for key in scan.values}))
                 if rounds == MAX_ROUNDS:
                     raise Refused(f"values are left, because {names} keeps being written; stop its producers first")
-                warn(f"{names} was written again meanwhile; erasing the new values too")
+                self._reporter.warn(f"{names} was written again meanwhile; erasing the new values too")
             rounds += 1
             await self._require(Operation.ALTER_CONFIGS)
             await self._settings.mention_early_removal()
@@ -133,11 +146,11 @@ class Erasure:
                     scans.append(scan)
                 else:
                     self._out_of_sync.append(str(scan))
-        say(f"searching {count_text(len(partitions), 'partition')} of {self._topic}")
+        self._reporter.say(f"searching {count_text(len(partitions), 'partition')} of {self._topic}")
         total = sum(ends[scan.partition] - scan.position for scan in scans)
-        with closing(progress_bar(total) if sys.stderr.isatty() else no_progress()) as progress:
+        with self._show_progress(total) as advance:
             for scan in scans:
-                await scan.read_to(ends[scan.partition], self._keys, progress.advance)
+                await scan.read_to(ends[scan.partition], self._keys, advance)
         return [scan for scan in scans if scan.values]
 
     def _followers(self, partition: PartitionInfo) -> list[int]:
@@ -177,7 +190,7 @@ class Erasure:
         for partition, key in places:
             await self._producer.enqueue(self._topic, None, key=key, partition=partition)
         await self._producer.flush()
-        say(f"wrote {count_text(len(places), 'tombstone')}")
+        self._reporter.say(f"wrote {count_text(len(places), 'tombstone')}")
 
     async def _roll(self, scans: Sequence[Scan]) -> None:
         """Start a new segment with one more tombstone, because compaction skips the active segment."""
@@ -220,7 +233,7 @@ class Erasure:
                     "run this again, if necessary with a longer --timeout"
                 )
             if awaited != shown:
-                say(f"waiting for {awaited}")
+                self._reporter.say(f"waiting for {awaited}")
                 shown = awaited
             await asyncio.sleep(POLL_SECONDS)
 
@@ -229,7 +242,7 @@ class Erasure:
         await self._settings.apply_to_mirror()
         ends = await self._offsets([scan.partition for scan in scans], LATEST_TIMESTAMP)
         for scan in scans:
-            await scan.read_to(ends[scan.partition], self._keys, no_progress().advance)
+            await scan.read_to(ends[scan.partition], self._keys, lambda _: None)
 
     async def _awaited(self, scans: Sequence[Scan]) -> str:
         """Say what keeps these replicas from being compacted."""

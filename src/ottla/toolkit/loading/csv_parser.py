@@ -10,14 +10,14 @@ from collections import Counter
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line
-from ottla.cli.commands.produce.options import CsvOptions
-from ottla.cli.common.input_lines import too_large
-from ottla.cli.common.output import Refused
 from ottla.common.config.values import INT32_MAX
 from ottla.common.inputs.doubts import Doubt, doubt
 from ottla.common.inputs.mistakes import Mistake
 from ottla.errors import MessageTooLarge
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.csv_header import SAMPLE_ROWS, Line
+from ottla.toolkit.loading.input_lines import too_large
+from ottla.toolkit.loading.options import CsvOptions
 
 SEPARATORS: Final = ",;\t|"
 

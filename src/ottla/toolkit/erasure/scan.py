@@ -7,13 +7,13 @@ Whatever it cannot read is an error, so that a failed read never passes for an e
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 
-from ottla.cli.commands.erase.keys import Keys
 from ottla.client.requests.results import or_raise
 from ottla.client.requests.single_fetch import records_of
 from ottla.common.records.batch import RecordBatch
 from ottla.common.records.legacy import LegacyBatch, split_any
 from ottla.errors import CorruptMessage, OffsetOutOfRange
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition
+from ottla.toolkit.erasure.keys import Keys
 from ottla.toolkit.mirror.side import Side
 
 

@@ -13,16 +13,18 @@ from itertools import dropwhile
 from operator import not_
 from typing import BinaryIO, Final
 
-from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line, check_first_row, check_header, check_title
-from ottla.cli.commands.produce.csv_parser import CsvParser, QuotedEmpty
-from ottla.cli.commands.produce.csv_totals import Totals
-from ottla.cli.commands.produce.input_record import RUN_RECORDS
-from ottla.cli.commands.produce.options import CsvOptions
-from ottla.cli.commands.produce.record_columns import check_record_columns
-from ottla.cli.common.input_lines import read_text_lines, with_start
-from ottla.cli.common.output import Refused, count_text, say
 from ottla.common.inputs.doubts import Doubt, doubt
 from ottla.common.inputs.mistakes import Mistake
+from ottla.common.inputs.wording import count_text
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.csv_header import SAMPLE_ROWS, Line, check_first_row, check_header, check_title
+from ottla.toolkit.loading.csv_parser import CsvParser, QuotedEmpty
+from ottla.toolkit.loading.csv_totals import Totals
+from ottla.toolkit.loading.input_lines import read_text_lines, with_start
+from ottla.toolkit.loading.input_record import RUN_RECORDS
+from ottla.toolkit.loading.options import CsvOptions
+from ottla.toolkit.loading.record_columns import check_record_columns
+from ottla.toolkit.reporting import Reporter
 
 ROW_LABEL: Final = "row_label"
 """The name of a first column that has none in the header, which is how pandas and R write their row labels."""
@@ -59,16 +61,23 @@ class CsvRows:
 
 
 async def read_rows(
-    stream: BinaryIO, source: str, max_bytes: int, encoding: str | None, options: CsvOptions, *, is_checked: bool
+    stream: BinaryIO,
+    source: str,
+    max_bytes: int,
+    encoding: str | None,
+    options: CsvOptions,
+    reporter: Reporter,
+    *,
+    is_checked: bool,
 ) -> AsyncIterator[Iterator[CsvRows]]:
     """Yield lazy series of runs. Each must be used up before the next, and raises `Refused` at an invalid row.
 
     A file that `is_checked` has been read before, so its header and totals are not judged, and no notice is repeated.
     """
-    table = _Table(source, max_bytes, options, is_checked=is_checked)
+    table = _Table(source, max_bytes, options, reporter, is_checked=is_checked)
     chunks = read_text_lines(stream, source, max_bytes, encoding)
     first_lines = options.skip_lines + SAMPLE_ROWS + options.skip_footer
-    async for lines, _ in with_start(chunks, source, lambda start: len(start) < first_lines):
+    async for lines, _ in with_start(chunks, source, lambda start: len(start) < first_lines, reporter.warn):
         yield table.feed(lines)
     yield table.finish()
 
@@ -76,9 +85,12 @@ async def read_rows(
 class _Table:
     """The header and the records of one file."""
 
-    def __init__(self, source: str, max_bytes: int, options: CsvOptions, *, is_checked: bool) -> None:
+    def __init__(
+        self, source: str, max_bytes: int, options: CsvOptions, reporter: Reporter, *, is_checked: bool
+    ) -> None:
         self._source = source
         self._options = options
+        self._reporter = reporter
         self._parser = CsvParser(source, max_bytes, options)
         self._names = [] if options.columns is None else _checked_names(options.columns, "--columns")
         self._is_checked = is_checked
@@ -236,7 +248,7 @@ class _Table:
             problem = f"{self._where(number)} is skipped as a repeated header; remove it, or rename the column"
             doubt(problem, name=Mistake.LOST_ROW)
         elif not self._is_checked:
-            say(f"{self._where(number)} repeats the header and is skipped")
+            self._reporter.say(f"{self._where(number)} repeats the header and is skipped")
         return False
 
     def _misfit(self, number: int, cell_count: int) -> Refused:

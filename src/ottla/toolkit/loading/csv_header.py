@@ -13,10 +13,10 @@ from itertools import pairwise
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from ottla.cli.common.output import Refused, count_text
 from ottla.common.inputs.doubts import doubt
 from ottla.common.inputs.mistakes import Mistake
-from ottla.common.inputs.wording import shortened
+from ottla.common.inputs.wording import count_text, shortened
+from ottla.toolkit.errors import Refused
 
 SAMPLE_ROWS: Final = 50
 """How many rows are examined."""

@@ -5,13 +5,6 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-import click
-
-from ottla.cli.commands.produce.json_input import WriterSchema
-from ottla.cli.commands.produce.options import SchemaChoice, SchemaOptions
-from ottla.cli.common.output import Refused
-from ottla.cli.common.schema_registry import split_version, using
-from ottla.cli.common.schema_source import Model
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import RegistryClient, context_of, context_prefix, unless_missing
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
@@ -23,6 +16,10 @@ from ottla.common.inputs.times import IMPLAUSIBLE
 from ottla.common.schemas.json_text import load_value
 from ottla.common.schemas.model import ParsedSchema
 from ottla.common.schemas.wire import frame, frame_in_header
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.json_input import WriterSchema
+from ottla.toolkit.loading.options import Model, SchemaChoice, SchemaOptions
+from ottla.toolkit.manage.registry_calls import split_version, using
 
 _CAPACITY: Final = 1000
 
@@ -37,7 +34,7 @@ class Replayer:
     """Writes a decoded key or value with the schema that it names, unless the options select one.
 
     An id from another registry means nothing in this one. So if the topic's subject exists but lacks that schema, its
-    latest version is used.
+    latest version is used. `connect` is first called when a record needs the registry, and may raise `Refused`.
     """
 
     def __init__(
@@ -70,10 +67,7 @@ class Replayer:
         choice = self._choices[name] or SchemaChoice(None, None, None)
         context = context_prefix(writer.context) or ""
         subject = split_version(choice.subject)[0] if choice.subject else f"{context}{self._topic}-{name}"
-        try:
-            registry = self._connect()
-        except click.ClickException as error:  # earlier records must still be delivered
-            raise Refused(error.message) from None
+        registry = self._connect()
         async with using(registry):
             schema_id: int | str
             if choice.file is not None or choice.subject not in (None, subject):

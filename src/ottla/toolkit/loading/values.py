@@ -7,19 +7,19 @@ from itertools import compress
 from json.encoder import encode_basestring
 from typing import TYPE_CHECKING
 
-from ottla.cli.commands.produce.input_record import InputRecord, InputRun
-from ottla.cli.common.output import Refused
 from ottla.common.inputs.doubts import Doubt
 from ottla.common.records.record import Headers
-lazy from ottla.cli.commands.produce.cells import usual_number
-lazy from ottla.cli.commands.produce.csv_input import CsvRows
-lazy from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.input_record import InputRecord, InputRun
 lazy from ottla.common.schemas.json_text import Number, bounded_number, compact, exact
 lazy from ottla.common.schemas.wire import KEY_HEADER, VALUE_HEADER
+lazy from ottla.toolkit.loading.cells import usual_number
+lazy from ottla.toolkit.loading.csv_input import CsvRows
+lazy from ottla.toolkit.loading.json_input import DecodedRecord, fields_of, load_line
 
 if TYPE_CHECKING:
-    from ottla.cli.commands.produce.encoding import Columns, SchemaEncoder
-    from ottla.cli.commands.produce.replay import Replayer
+    from ottla.toolkit.loading.encoding import Columns, SchemaEncoder
+    from ottla.toolkit.loading.replay import Replayer
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,18 +6,16 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final, Self
 
-from ottla.cli.commands.produce.input_record import InputRecord, InputRun
-from ottla.cli.commands.produce.topic_rules import TOPIC_DEFAULTS, TopicRules
-from ottla.cli.common.options import MAX_PARTITIONS, cluster_settings
-from ottla.cli.common.output import SHUTDOWN_SECONDS, Refused, count_text, say, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.errors import CommitOutcomeUnknown
 from ottla.client.producer.producer import Producer, ProducerSettings, enqueue_many, wait_notice
+from ottla.common.config.values import INT32_MAX
 from ottla.common.inputs.doubts import Doubt, doubt
 from ottla.common.inputs.mistakes import Mistake
 from ottla.common.inputs.times import ExactTime, format_time
+from ottla.common.inputs.wording import count_text
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidRecord,
@@ -28,16 +26,18 @@ from ottla.errors import (
     ProducerFenced,
     UnknownTopicOrPartition,
 )
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.input_record import InputRecord, InputRun
+from ottla.toolkit.loading.topic_rules import TOPIC_DEFAULTS, TopicRules
+from ottla.toolkit.reporting import Reporter
 lazy from ottla.acls import Operation
-lazy from ottla.cli.commands.produce.key_placement import KeyPlacement
-lazy from ottla.cli.common.dry_runs import topic_denials
+lazy from ottla.toolkit.loading.key_placement import KeyPlacement
+lazy from ottla.toolkit.manage.permissions import topic_denials
 lazy from ottla.toolkit.search.decoding import may_name_schema
 
 AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0
 """After a stop signal, flushing is abandoned when nothing was delivered for this long."""
-DRAIN_SECONDS: Final = SHUTDOWN_SECONDS - STALL_SECONDS
-"""It is also abandoned after this long, so that the command reports what is lost before it is forced to exit."""
 
 _ABORTED: Final = "the transaction was aborted and no record was committed"
 REJECTIONS: Final = (MessageTooLarge, InvalidRecord, InvalidTimestamp)
@@ -46,7 +46,9 @@ _RECORD_ERRORS: Final = (*REJECTIONS, UnknownTopicOrPartition)
 
 
 class TopicSender:
-    """A producer for one topic, used as an async context manager.
+    """Sends to one topic. As an async context manager, it starts and closes its producer and its admin client.
+
+    After a cancellation, it delivers what has been read, or reports the loss, within `shutdown_seconds`.
 
     Attributes:
         producer: The underlying producer, for its counts.
@@ -55,12 +57,24 @@ class TopicSender:
         checks_keys: Whether to doubt a record that would miss its key. Not if the user has chosen the partitioner.
     """
 
-    def __init__(self, bootstrap: str, topic: str, settings: ProducerSettings, *, is_quiet: bool = False) -> None:
-        self.producer = Producer(bootstrap, settings=settings, cluster=cluster_settings(allow_auto_create_topics=True))
+    def __init__(
+        self,
+        producer: Producer[bytes, bytes],
+        admin: Admin,
+        topic: str,
+        settings: ProducerSettings,
+        reporter: Reporter,
+        *,
+        shutdown_seconds: float,
+        is_quiet: bool = False,
+    ) -> None:
+        self.producer = producer
         self.max_record_bytes = settings.max_request_size
         self.plain_value_doubt: str | None = None
         self.checks_keys = False
-        self._admin = Admin(bootstrap, cluster=cluster_settings())
+        self._admin = admin
+        self._reporter = reporter
+        self._shutdown_seconds = shutdown_seconds
         self._connections = AsyncExitStack()
         self._topic = topic
         self._settings = settings
@@ -87,7 +101,7 @@ class TopicSender:
             if is_new:
                 await self._load_rules(admin)
                 if not self._is_quiet:
-                    say(f"topic {self._topic!r} did not exist and was created automatically")
+                    self._reporter.say(f"topic {self._topic!r} did not exist and was created automatically")
             self._connections = connections.pop_all()
         return self
 
@@ -117,9 +131,9 @@ class TopicSender:
             settings = {name: entry.value for name, entry in entries.items()}
         if settings.get("auto.create.topics.enable") == "false":
             raise self._missing_topic()
-        self._partition_count = int(settings.get("num.partitions") or MAX_PARTITIONS)
+        self._partition_count = int(settings.get("num.partitions") or INT32_MAX)
         self.checks_keys = False
-        say(f"topic {self._topic!r} does not exist yet, so the records are not compared with its limits")
+        self._reporter.say(f"topic {self._topic!r} does not exist yet, so the records are not compared with its limits")
 
     def _missing_topic(self) -> Refused:
         return Refused(
@@ -254,14 +268,18 @@ class TopicSender:
             return error
         except (ProducerFenced, InvalidProducerEpoch, InvalidTxnState) as error:
             timeout_ms = self._settings.transaction_timeout_ms
-            warn(f"{_ABORTED}; it exceeded -X transaction.timeout.ms={timeout_ms}, or another client fenced its id")
+            self._reporter.warn(
+                f"{_ABORTED}; it exceeded -X transaction.timeout.ms={timeout_ms}, or another client fenced its id"
+            )
             return error
         except (Refused, KafkaError) as error:
-            say(_ABORTED)
+            self._reporter.say(_ABORTED)
             return error
         except asyncio.CancelledError:
             check = f"ottla transactions describe {shlex.quote(self._settings.transactional_id or '')}"
-            warn(f"the transaction may or may not be committed; see: {check}" if is_committing else _ABORTED)
+            self._reporter.warn(
+                f"the transaction may or may not be committed; see: {check}" if is_committing else _ABORTED
+            )
             raise
         return None
 
@@ -331,7 +349,7 @@ class TopicSender:
         finishing = asyncio.create_task(finish())
         delivered = -1
         with wait_notice(self.producer), suppress(TimeoutError):
-            async with asyncio.timeout(DRAIN_SECONDS):
+            async with asyncio.timeout(self._shutdown_seconds - STALL_SECONDS):  # leaves time to report what is lost
                 while not finishing.done() and self.producer.delivered_count > delivered:
                     delivered = self.producer.delivered_count
                     await asyncio.wait([finishing], timeout=STALL_SECONDS)
@@ -339,7 +357,7 @@ class TopicSender:
             await self.producer.abandon()
         (error,) = await asyncio.gather(finishing, return_exceptions=True)
         if error is not None:
-            warn(f"some records that were read may not have been delivered: {error}")
+            self._reporter.warn(f"some records that were read may not have been delivered: {error}")
 
 
 def _as_problem(error: Refused | Doubt | KafkaError) -> Refused | KafkaError:

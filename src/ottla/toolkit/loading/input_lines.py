@@ -9,13 +9,13 @@ from collections.abc import AsyncIterator, Callable
 from itertools import repeat, takewhile
 from typing import BinaryIO, Final
 
-from ottla.cli.common.options import BINARY
-from ottla.cli.common.output import Refused, warn
-from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.common.inputs.doubts import doubt
 from ottla.common.inputs.mistakes import Mistake
+from ottla.common.system.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.common.system.system import IS_WINDOWS
 from ottla.errors import MessageTooLarge
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.options import BINARY
 
 CHUNK_BYTES: Final = 256 * 1024
 START_SECONDS: Final = 1.0
@@ -125,7 +125,10 @@ async def read_text_lines(
 
 
 async def with_start[Line: (str, bytes)](
-    chunks: AsyncIterator[list[Line]], source: str, needs_more: Callable[[list[Line]], bool]
+    chunks: AsyncIterator[list[Line]],
+    source: str,
+    needs_more: Callable[[list[Line]], bool],
+    warn: Callable[[str], None],
 ) -> AsyncIterator[tuple[list[Line], bool]]:
     """Pass lines on, but join the first ones for as long as `needs_more` holds, so that they can be judged together.
 

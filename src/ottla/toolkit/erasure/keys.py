@@ -7,7 +7,7 @@ bytes than its user knows. Such a key is reported and never erased on a guess, b
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from ottla.cli.commands.erase.likeness import KeyContent, Likeness, is_under_another_schema, key_text, likeness
+from ottla.toolkit.erasure.likeness import KeyContent, Likeness, is_under_another_schema, key_text, likeness
 
 MAX_SIMILAR: Final = 5
 _LIKENESS_TEXTS: Final = {

@@ -13,7 +13,6 @@ from contextlib import aclosing, suppress
 from itertools import starmap
 from typing import Final
 
-from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.client.admin.admin import Admin
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS
 from ottla.common.inputs.doubts import doubt
@@ -22,6 +21,7 @@ from ottla.common.records.hashing import partition_for_key
 from ottla.common.schemas.json_text import shown
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
+from ottla.toolkit.loading.input_record import InputRecord, InputRun
 from ottla.toolkit.search.fetching import Ranges, log_ranges, read_ranges
 
 SAMPLED_OFFSETS: Final = 2000

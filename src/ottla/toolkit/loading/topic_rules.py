@@ -2,17 +2,16 @@
 
 from typing import Final
 
-from ottla.cli.commands.produce.input_record import InputRecord, InputRun
-from ottla.cli.common.options import MAX_TIMESTAMP_MS
 from ottla.client.producer.batching import max_record_bytes
 from ottla.client.producer.producer import ProducerSettings
 from ottla.common.clock import SystemClock
-from ottla.common.inputs.times import format_time
+from ottla.common.inputs.times import MAX_TIMESTAMP_MS, format_time
 from ottla.common.records.batch import HEADER_BYTES
 from ottla.common.records.builder import BatchBuilder
 from ottla.common.records.compression import Codec
 from ottla.common.records.record import Headers
 from ottla.errors import InvalidRecord, InvalidTimestamp, KafkaError, MessageTooLarge
+from ottla.toolkit.loading.input_record import InputRecord, InputRun
 
 _MAX_BATCH_OVERHEAD_BYTES: Final = HEADER_BYTES + 32
 _MAX_HEADER_OVERHEAD_BYTES: Final = 10

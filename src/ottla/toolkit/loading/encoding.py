@@ -7,16 +7,6 @@ from dataclasses import replace
 from functools import cache, lru_cache, partial
 from typing import Any, Final, cast
 
-from ottla.cli.commands.produce.cells import CellReader, Numbers, PointUsage
-from ottla.cli.commands.produce.csv_parser import QuotedEmpty
-from ottla.cli.commands.produce.json_input import load_line
-from ottla.cli.commands.produce.options import SchemaChoice
-from ottla.cli.commands.schema_units import check_units
-from ottla.cli.common.local_proto import load_messages
-from ottla.cli.common.options import ProtoOptions
-from ottla.cli.common.output import Refused
-from ottla.cli.common.schema_registry import model_schema, read_schema, split_version, using
-from ottla.cli.common.schema_source import Model
 from ottla.client.registry.client import RegistryClient, load_shape, unless_missing
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
@@ -28,7 +18,16 @@ from ottla.common.schemas.json_text import shown
 from ottla.common.schemas.model import ABSENT, InvalidValue, ParsedSchema, SchemaType
 from ottla.common.schemas.shapes import Kind, Shape, shape_of
 from ottla.common.schemas.wire import frame
-lazy from ottla.cli.commands.produce.model_check import read_back, with_decimals
+from ottla.toolkit.errors import Refused
+from ottla.toolkit.loading.cells import CellReader, Numbers, PointUsage
+from ottla.toolkit.loading.csv_parser import QuotedEmpty
+from ottla.toolkit.loading.json_input import load_line
+from ottla.toolkit.loading.local_proto import LocalMessage
+from ottla.toolkit.loading.options import Model, SchemaChoice
+from ottla.toolkit.loading.schema_sources import model_schema, read_schema
+from ottla.toolkit.manage.registry_calls import split_version, using
+from ottla.toolkit.manage.schema_units import check_units
+lazy from ottla.toolkit.loading.model_check import read_back, with_decimals
 
 _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
 _AS_JSON: Final = Numbers(".")
@@ -321,8 +320,8 @@ def _decode(schema_id: int, parsed: ParsedSchema, data: bytes) -> Any:
     return parsed.decode(data.removeprefix(prefix), as_json=True)
 
 
-def local_encoders(proto: ProtoOptions, decimal_mark: str | None) -> dict[str, SchemaEncoder]:
-    """Return the encoders that --proto selects for "key" and "value". Raises `click.ClickException`."""
+def local_encoders(messages: Mapping[str, LocalMessage], decimal_mark: str | None) -> dict[str, SchemaEncoder]:
+    """Return an encoder for each message of a local `.proto` file."""
     return {
         name: SchemaEncoder(
             one.encode,
@@ -331,5 +330,5 @@ def local_encoders(proto: ProtoOptions, decimal_mark: str | None) -> dict[str, S
             shape_of(one.source, one.parsed, f".{one.name}"),
             decimal_mark,
         )
-        for name, one in load_messages(proto).items()
+        for name, one in messages.items()
     }

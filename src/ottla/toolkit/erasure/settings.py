@@ -11,7 +11,6 @@ The copier would overwrite these settings on a mirror, so a mirror gets one sett
 import json
 from collections.abc import Mapping
 
-from ottla.cli.common.output import Refused, describe_error, say, warn
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.controller import only
 from ottla.client.group.coordinator import CoordinatorLink
@@ -31,7 +30,9 @@ from ottla.common.config.erasure_mark import (
 from ottla.common.config.topic_settings import EAGER_COMPACTION
 from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, InvalidConfig, InvalidRequest, PolicyViolation
 from ottla.model import NO_OFFSET, TopicPartition
+from ottla.toolkit.errors import Refused, describe_error
 from ottla.toolkit.mirror.side import Side
+from ottla.toolkit.reporting import Reporter
 
 
 class SettingsForbidden(Refused):
@@ -41,7 +42,8 @@ class SettingsForbidden(Refused):
 class TemporarySettings:
     """Each method can be repeated, and raises `KafkaError` or `Refused`."""
 
-    def __init__(self, side: Side, topic: str) -> None:
+    def __init__(self, side: Side, topic: str, reporter: Reporter) -> None:
+        self._reporter = reporter
         self._admin = side.admin
         self._cluster = side.cluster
         self._resource = ConfigResource.topic(topic)
@@ -60,7 +62,7 @@ class TemporarySettings:
         """Say so if the temporary settings will override a minimum lag."""
         entry = (await self.read()).get(MIN_LAG)
         if entry is not None and entry.value != "0":
-            say(f"suspending {MIN_LAG}, so the replaced values of other keys are removed early too")
+            self._reporter.say(f"suspending {MIN_LAG}, so the replaced values of other keys are removed early too")
 
     async def apply(self) -> None:
         """Have an ordinary topic compacted at once. After `SettingsForbidden`, the topic is unchanged."""
@@ -76,7 +78,9 @@ class TemporarySettings:
             await self._replace((*NAMES, JITTER), current)
         except Refused as error:  # the erasure also works with the jitter
             await self._replace(NAMES, current)
-            warn(f"cannot suspend {JITTER}, so Kafka may start a segment for each batch until this ends: {error}")
+            self._reporter.warn(
+                f"cannot suspend {JITTER}, so Kafka may start a segment for each batch until this ends: {error}"
+            )
 
     async def _replace(self, names: tuple[str, ...], current: Mapping[str, str]) -> None:
         """Save the topic's own values of these settings, and set the temporary ones."""
@@ -118,7 +122,7 @@ class TemporarySettings:
     async def _delete_group(self) -> None:
         error = (await self._admin.groups.delete([self._group], return_errors=True))[self._group]
         if self._own and error is not None and not isinstance(error, GroupIdNotFound):
-            say(f"group {self._group!r} is no longer needed, but could not be deleted")
+            self._reporter.say(f"group {self._group!r} is no longer needed, but could not be deleted")
 
     async def _alter(self, changes: Mapping[str, str | None]) -> None:
         await self._admin.alter_configs({self._resource: changes})

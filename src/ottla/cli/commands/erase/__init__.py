@@ -1,1 +1,0 @@
-"""`ottla topics erase`: remove all values of some keys from a compacted topic."""
