@@ -31,11 +31,12 @@ UNIT := $(IN_CI) and not external
 WITH_CLIENTS := (jvm or go or node or programs)
 # These use the dependencies, and need neither uvloop nor a tool that would limit their versions.
 # Each library on which durability or a login depends fails for real in one of them; see docs/design/build.md.
-DEPENDENCY_TESTS := records security schemas tables system/test_linux.py test_regexes.py test_lazy_imports.py \
-	broker/runtime/test_async_fsync.py server/test_failing_device.py metrics/test_metrics.py metrics/test_limits.py \
-	cli/commands/test_commands.py client/registry/test_transport.py registry/test_access.py \
-	$(patsubst %,cluster/test_%.py,folder services transfers) \
-	$(patsubst %,console/test_%.py,access browsing export formats records sessions static_files)
+DEPENDENCY_TESTS := common/records common/security common/schemas toolkit/tables common/system/test_linux.py common/test_regexes.py \
+	test_lazy_imports.py \
+	server/broker/runtime/test_async_fsync.py server/test_failing_device.py server/metrics/test_metrics.py server/metrics/test_limits.py \
+	cli/commands/test_commands.py client/registry/test_transport.py server/registry/test_access.py \
+	$(patsubst %,server/cluster/test_%.py,folder services transfers) \
+	$(patsubst %,server/console/test_%.py,access browsing export formats records sessions static_files)
 THREAD_TESTS := client/test_sync.py client/test_sync_concurrency.py client/test_lazy_producer.py client/producer/test_enqueue.py \
 	client/worker/test_process_threads.py
 SEAWEEDFS := .cache/seaweedfs/bin/weed
@@ -47,7 +48,7 @@ HOST_ROOT := .cache/host-root/.complete
 KUBERNETES := .cache/kubernetes/bin/kube-apiserver
 WINDOWS := .cache/windows/.complete
 # These modules contain calls that Windows lacks and never reaches.
-POSIX_CALLS := ottla/(clock|system/system|dialects/stream|storage/fs/files|storage/fs/links|storage/tools/ownership).py
+POSIX_CALLS := ottla/(common/(clock|system/system)|server/(dialects/stream|storage/(fs/files|fs/links|tools/ownership))).py
 FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
 SEED ?=
@@ -110,7 +111,7 @@ serve: $(BUILT) ## start a broker on localhost:9092, with its console on port 90
 	@$(BIN)/ottla serve $(if $(HTTP),--http $(HTTP)) $(if $(REGISTRY),--registry $(REGISTRY)) $(SERVE)
 
 cluster: $(INSTALLED) $(if $(filter s3,$(STORE)),$(SEAWEEDFS)) ## start PostgreSQL and three brokers from localhost:9092 (PORT), with temporary data; STORE=s3 adds SeaweedFS
-	@$(BIN)/python -m tests.cluster.local --port $(PORT) --store $(STORE)
+	@$(BIN)/python -m tests.server.cluster.local --port $(PORT) --store $(STORE)
 
 test: ## run the unit tests on the installed build, except the slow ones unless SLOW=1
 test-all: ## compile, and run all unit tests
@@ -141,7 +142,7 @@ test-free-threaded: export PYTEST_ADDOPTS = -k "not gevent"
 test-lowest test-newest test-free-threaded: test-%: $(DEPENDENCIES)
 	@tools/environment $* .venv-$*
 	@PYTHONPATH=$(CURDIR)/src .venv-$*/bin/python -m pytest -q -n $(WORKERS) --dist worksteal -pno:anyio \
-		-m '$(IN_CI) and not $(WITH_CLIENTS)' --ignore=tests/security/test_documentation.py $(addprefix tests/,$(TESTS))
+		-m '$(IN_CI) and not $(WITH_CLIENTS)' --ignore=tests/common/security/test_documentation.py $(addprefix tests/,$(TESTS))
 
 # Pydantic pins pydantic-core, so it has an environment of its own, and the other one keeps the oldest pydantic-core.
 test-lowest test-newest: test-%: test-%-pydantic
@@ -202,7 +203,7 @@ interop: interop-ottla interop-kafka ## run third-party clients against the brok
 # Each file stays on one worker, so that its Kafka or its browser starts once. Files share a broker, so they keep their order.
 interop-ottla: $(INSTALLED) $(SITE_TOOLS) clients $(CLASS_ARCHIVE)
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --dist loadfile --no-loadscope-reorder --timeout 300 \
-		-m '$(IN_CI) and $(WITH_CLIENTS)' tests/cluster tests/interop
+		-m '$(IN_CI) and $(WITH_CLIENTS)' tests/server/cluster tests/interop
 
 interop-kafka: $(INSTALLED) clients $(CLASS_ARCHIVE)
 	@echo "ottla: our client and command line on Apache Kafka"
@@ -210,7 +211,7 @@ interop-kafka: $(INSTALLED) clients $(CLASS_ARCHIVE)
 		tests/interop/console/test_main_flows.py
 
 test-cluster: $(INSTALLED) $(SEAWEEDFS) ## test clusters on real PostgreSQL and SeaweedFS; needs PostgreSQL, PgBouncer, curl and micromamba
-	@$(PYTEST) --timeout 300 -m '$(IN_CI) and external and not $(WITH_CLIENTS)' tests/cluster
+	@$(PYTEST) --timeout 300 -m '$(IN_CI) and external and not $(WITH_CLIENTS)' tests/server/cluster
 
 suites: $(FRANZ_TESTS) $(LIBRDKAFKA)/tests/test-runner $(FLINK)/NumberRecords.class $(KAFKA_3)/complete
 suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run third-party clients' test suites and a Flink job on Ottla and Apache Kafka, and mirror a Kafka 3.9

@@ -10,8 +10,8 @@ down cleanly. After each restart:
 * The producer without retries has no duplicates.
 * Compacted keys and committed offsets have the last acknowledged value or a later one.
 
-On a violation it exits with 1 and keeps the data. SIGKILL preserves the page cache; `tests/storage/crashes.py` covers
-power loss.
+On a violation it exits with 1 and keeps the data. SIGKILL preserves the page cache; `tests/server/storage/crashes.py`
+covers power loss.
 """
 
 import os

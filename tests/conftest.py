@@ -16,7 +16,7 @@ if sys.platform == "win32":
 pytest.register_assert_rewrite(
     "tests.client.producer.send_conformance",
     "tests.client.producer.transaction_conformance",
-    "tests.engine.conformance",
+    "tests.server.engines.conformance",
     "tests.client.share_conformance",
 )
 

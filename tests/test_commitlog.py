@@ -11,7 +11,7 @@ import pytest
 
 from ottla.commitlog import CommitLog, LogRecord, TornTail, WrongOffset, check_log, read_log
 from ottla.errors import KafkaStorageError, MessageTooLarge
-from tests.storage.disks import FaultyDisk
+from tests.server.storage.disks import FaultyDisk
 
 VALUES = [b"hello", b"", b"world!"]
 GOLDEN = bytes.fromhex(

@@ -1,4 +1,4 @@
-"""Child processes that hang, and the HTTP process's replacement. tests/storage/test_worker.py has more."""
+"""Child processes that hang, and the HTTP process's replacement. tests/server/storage/test_worker.py has more."""
 
 import asyncio
 import logging

@@ -53,7 +53,7 @@ jobs:
           python-version-file: .python-version
       - run: python -m pip install --no-deps --require-hashes -r requirements/dev.lock
       - run: OTTLA_COMPILE=1 python -m pip install --no-deps .
-      - run: python -m pytest -q -n 2 tests/storage tests/server tests/testing tests/cli tests/registry
+      - run: python -m pytest -q -n 2 tests/server/storage tests/server tests/testing tests/cli tests/server/registry
 
   wheels:
     if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'

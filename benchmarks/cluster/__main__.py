@@ -18,7 +18,7 @@ from benchmarks.cluster.brokers import NODES, Brokers
 from benchmarks.cluster.services import Services
 from benchmarks.report import describe_machine, page_of, progress, write_into
 from benchmarks.systems import available
-from tests.cluster.services import Postgres, isolated_seaweedfs
+from tests.server.cluster.services import Postgres, isolated_seaweedfs
 
 type Results = Iterator[tuple[str, float]]
 

@@ -20,7 +20,7 @@ from benchmarks.history import BUSY_GROUPS, WIDTH, call, write_coordinator_histo
 from benchmarks.report import Sheet, progress, publish
 from benchmarks.wire import Connection
 from ottla.common.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
-from tests.cluster.services import Postgres
+from tests.server.cluster.services import Postgres
 from tests.support.polling import wait_until
 
 type Results = Iterator[tuple[str, float]]

@@ -19,7 +19,7 @@ import asyncpg
 from benchmarks.cluster import loads
 from benchmarks.cluster.brokers import NODES, Brokers
 from benchmarks.target import LoadFailed
-from tests.cluster.services import Postgres
+from tests.server.cluster.services import Postgres
 
 PHASES: Final = ("Full speed", "During a dump", "After it")
 _STEP_BYTES: Final = 25_000_000

@@ -30,7 +30,7 @@ from benchmarks.report import BOLD, progress, publish
 from benchmarks.systems import CACHE
 from benchmarks.target import LoadFailed
 from benchmarks.wire import check_produced, produce_request
-from tests.cluster.services import Postgres
+from tests.server.cluster.services import Postgres
 
 PARTITIONS: Final = 6
 BULK_KILOBYTES: Final = 1000

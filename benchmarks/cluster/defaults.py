@@ -30,7 +30,7 @@ from benchmarks.report import HEADINGS, KAFKA, RATIOS, Cells, Sheet, format_tabl
 from benchmarks.systems import SYSTEMS, System
 from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S
-from tests.cluster.services import Postgres, isolated_seaweedfs
+from tests.server.cluster.services import Postgres, isolated_seaweedfs
 
 DATABASE_SECONDS: Final = 0.001
 STORE_SECONDS: Final = 0.03

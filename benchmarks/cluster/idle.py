@@ -14,8 +14,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from tests.cluster.brokers import Cluster
-from tests.cluster.services import Postgres
+from tests.server.cluster.brokers import Cluster
+from tests.server.cluster.services import Postgres
 
 HEADER_BYTES: Final = 52
 """IPv4, and TCP with timestamps."""

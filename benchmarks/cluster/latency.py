@@ -30,7 +30,7 @@ from benchmarks.processes import cpu_seconds
 from benchmarks.report import KAFKA, Sheet, progress, publish
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import Target, started
-from tests.cluster.services import Postgres
+from tests.server.cluster.services import Postgres
 
 MEGABYTES_PER_SECOND: Final = 5
 WARM_UP_SECONDS: Final = 2

@@ -30,10 +30,10 @@ from benchmarks.report import progress
 from ottla.client import sync
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, TopicPartition
-from tests.cluster.brokers import Cluster
-from tests.cluster.degraded.services import SlowCommits
-from tests.cluster.numbers import spawn
-from tests.cluster.services import Postgres
+from tests.server.cluster.brokers import Cluster
+from tests.server.cluster.degraded.services import SlowCommits
+from tests.server.cluster.numbers import spawn
+from tests.server.cluster.services import Postgres
 
 SHORT_RETENTION: Final = {"retention.ms": "90000", "segment.ms": "120000"}
 TOPICS: Final = {

@@ -15,7 +15,7 @@ from benchmarks.processes import cpu_seconds
 from ottla.server.cluster.data.committer import MAX_UPLOADS, OBJECT_BYTES
 from ottla.server.cluster.data.tasks import for_each
 from ottla.server.cluster.store.object_store import ObjectStore
-from tests.cluster.services import Postgres, SeaweedFS
+from tests.server.cluster.services import Postgres, SeaweedFS
 
 _DATABASE_COUNTERS: Final = "select sum(ottla.last_commit(id, seq)), pg_current_wal_lsn() - '0/0' from ottla.lease"
 

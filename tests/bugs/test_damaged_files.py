@@ -16,7 +16,7 @@ from ottla.model import MAX_TIMESTAMP, AppendOrigin, TopicPartition
 from ottla.server.server import StartError
 from ottla.server.storage.fs.files import LocalFileSystem
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
-from tests.storage.harness import make_batch, make_manager
+from tests.server.storage.harness import make_batch, make_manager
 from tests.support.batches import batch
 from tests.support.process import KILL, SECONDS, TERM, started
 from tests.support.wire import WireBroker, batches_of, broker_at, open_broker

@@ -15,7 +15,7 @@ from ottla.common.protocol.messages.find_coordinator import FindCoordinatorReque
 from ottla.errors import KafkaStorageError
 from ottla.server.broker.metadata.create_topics import TopicSpec
 from ottla.server.server import Server
-from tests.storage.disks import FaultyDisk
+from tests.server.storage.disks import FaultyDisk
 from tests.support.batches import batch
 from tests.support.small_disk import SmallDisk
 from tests.support.wire import ACKS_ALL, WireBroker, broker_at

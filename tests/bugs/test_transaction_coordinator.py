@@ -1,4 +1,4 @@
-"""Public bugs of other transaction coordinators. `broker/transactions/test_history.py` adds random crash points."""
+"""Public bugs of other transaction coordinators. `test_history.py` adds random crash points."""
 
 import asyncio
 from copy import copy
@@ -10,7 +10,7 @@ from ottla.common.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
 from ottla.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from ottla.common.protocol.messages.list_transactions import ListTransactionsRequest
-from tests.broker.transactions.harness import PARTITIONS, deliver, on_simulated_broker
+from tests.server.broker.transactions.harness import PARTITIONS, deliver, on_simulated_broker
 from tests.support.transactions import KIP_98, KIP_890, PROTOCOLS, WireProducer, committed, find_coordinators
 from tests.support.wire import batches_of, on_broker
 

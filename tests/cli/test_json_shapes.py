@@ -148,7 +148,7 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
             yield {"address": address, "data": str(data), "log": str(log), "stopped": str(stopped), "file": str(lines)}
 
 
-# tests/cluster/ and tests/mirror/ check the commands that need more than one broker.
+# tests/server/cluster/ and tests/toolkit/mirror/ check the commands that need more than one broker.
 # commands/test_host.py checks those of a host.
 @pytest.mark.slow
 @pytest.mark.parametrize("path", [path for path in SHAPES if not path.startswith(("cluster ", "mirror ", "host "))])

@@ -16,7 +16,7 @@ from ottla.client.config.properties import ClientProperties
 from ottla.common.config.values import ConfigError
 from ottla.model import parse_uuid
 from ottla.testing import broker_in_thread
-from tests.security.support import SASL, login
+from tests.common.security.support import SASL, login
 from tests.support.acls import AUTHORIZER
 from tests.support.process import command, serving
 

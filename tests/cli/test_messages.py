@@ -90,6 +90,7 @@ def unknown_names(text, own_command=None):
 def command_of(file):
     """Return the command that a module, or the package of that name, implements."""
     module = ".".join(("ottla", *file.relative_to(SOURCE).with_suffix("").parts))
+    module = module.replace("ottla.toolkit.loading.", "ottla.cli.commands.produce.")
     owners = (name for name, entry in COMMANDS.items() if f"{module}.".startswith(entry.module.removesuffix("command")))
     return next((name for name in owners if module.startswith("ottla.cli.commands.")), None)
 

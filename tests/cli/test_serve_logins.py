@@ -10,7 +10,7 @@ from ottla.common.config.values import ConfigError
 from ottla.common.security.tls.certificates import issue_certificate
 from ottla.errors import SaslAuthenticationFailed
 from ottla.testing.cluster import running_broker
-from tests.security.support import BROKER, CA, TLS_CLIENT, asynchronous, key_store, login, principal
+from tests.common.security.support import BROKER, CA, TLS_CLIENT, asynchronous, key_store, login, principal
 
 SASL_LISTENER = {"KAFKA_CFG_LISTENERS": "SASL_PLAINTEXT://127.0.0.1:0"}
 USERS = {"KAFKA_CLIENT_USERS": "ann,bob", "KAFKA_CLIENT_PASSWORDS": r"pa$$word;b\\]ob"}

@@ -15,7 +15,7 @@ from ottla.cli.serve.port import load_port_tls
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.security.development import create_setup
 from ottla.server.web.listening import listen
-from tests.security.support import BROKER, key_store
+from tests.common.security.support import BROKER, key_store
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
 from tests.support.registry import basic, wait_for_api

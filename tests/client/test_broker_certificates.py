@@ -13,7 +13,7 @@ from ottla.common.security.tls.certificates import create_authority, issue_certi
 from ottla.common.system.addresses import LOCAL_HOSTS
 from ottla.errors import KafkaError
 from ottla.testing.cluster import running_broker
-from tests.security.support import BROKER, CA, TLS_CLIENT, asynchronous, key_store, principal
+from tests.common.security.support import BROKER, CA, TLS_CLIENT, asynchronous, key_store, principal
 
 
 def serving(pair):

@@ -11,7 +11,7 @@ from ottla.client.registry import RegistryClient, RegistrySettings, Schema
 from ottla.client.security import SaslOAuthBearer
 from ottla.testing.cluster import running_broker
 from tests.client.registry.scripted import scripted_registry
-from tests.security.support import SASL, UNSIGNED_JAAS, login
+from tests.common.security.support import SASL, UNSIGNED_JAAS, login
 
 SETTINGS = SASL | {
     "sasl.enabled.mechanisms": "SCRAM-SHA-256,OAUTHBEARER",

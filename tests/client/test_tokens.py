@@ -14,7 +14,7 @@ from ottla.client import ConnectionSettings
 from ottla.client.security import SaslOAuthBearer, oauth, tokens
 from ottla.errors import SaslAuthenticationFailed
 from ottla.testing.cluster import running_broker
-from tests.security.support import SASL, UNSIGNED_JAAS, principal
+from tests.common.security.support import SASL, UNSIGNED_JAAS, principal
 
 UNSIGNED = SASL | {
     "sasl.enabled.mechanisms": "OAUTHBEARER",

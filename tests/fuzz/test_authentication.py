@@ -23,8 +23,8 @@ from ottla.common.security.tls.contexts import client_context
 from ottla.errors import SaslAuthenticationFailed
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
+from tests.common.security.support import PASSWORD, SASL, TLS, TLS_CLIENT, TRUST, login, principal
 from tests.fuzz.mutation import fuzz, mutated
-from tests.security.support import PASSWORD, SASL, TLS, TLS_CLIENT, TRUST, login, principal
 from tests.support.batches import batch
 from tests.support.wire import Peer, frame, produce_request, sized
 

@@ -17,7 +17,7 @@ from ottla.server.storage.log.timestamp_search import offset_for_timestamp
 from ottla.server.storage_interface import ReadLimit
 from tests.fuzz.corpus import logs
 from tests.fuzz.mutation import fuzz, mutated
-from tests.storage.harness import UNCLEAN, make_batch, make_host, open_log, take_bytes
+from tests.server.storage.harness import UNCLEAN, make_batch, make_host, open_log, take_bytes
 
 pytestmark = pytest.mark.slow
 

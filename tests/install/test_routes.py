@@ -19,7 +19,7 @@ VALUE = " ".join(f"record {number}" for number in range(10_000))
 """Longer than one block of snappy or LZ4."""
 NEIGHBOURS = ("fastapi==0.115.12", "aiofile==3.12.3", "pytest==8.3.0")
 """Packages with upper bounds on our dependencies, and the oldest pytest that runs our own tests."""
-LIBRARY_TESTS = ("tests/broker/runtime/test_async_fsync.py",)
+LIBRARY_TESTS = ("tests/server/broker/runtime/test_async_fsync.py",)
 """Without these, an incompatible caio would go unnoticed, because the broker falls back to threads."""
 FIXTURE_TEST = """
 import pytest

@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.cluster.brokers import Cluster
-from tests.cluster.services import Postgres, isolated_seaweedfs
 from tests.interop.brokers import Broker, BrokerProcess, make_broker
 from tests.interop.clients import CLIENTS, Client
+from tests.server.cluster.brokers import Cluster
+from tests.server.cluster.services import Postgres, isolated_seaweedfs
 from tests.support.needs import PROGRAMS, add_needs
 
 LOG_SHOWN = 8000

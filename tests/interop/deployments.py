@@ -2,9 +2,9 @@
 
 from contextlib import ExitStack, contextmanager
 
-from tests.cluster.brokers import Cluster
-from tests.cluster.services import Postgres
 from tests.interop.brokers import KafkaBroker, OttlaBroker
+from tests.server.cluster.brokers import Cluster
+from tests.server.cluster.services import Postgres
 
 KINDS = ("ottla", "cluster", "kafka")
 

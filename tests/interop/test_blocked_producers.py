@@ -12,7 +12,7 @@ from ottla.client import ProducerSettings, sync
 from ottla.client.admin import ConfigResource
 from tests.interop.clients.client import run
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
-from tests.metrics.harness import Samples
+from tests.server.metrics.harness import Samples
 from tests.support.ports import find_free_port
 from tests.support.process import started
 

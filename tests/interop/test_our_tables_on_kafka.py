@@ -119,7 +119,7 @@ def test_debeziums_records_are_its_payloads(broker, topic):
     lines = gzip.decompress((ROOT / "tests/golden/debezium.jsonl.gz").read_bytes()).splitlines()
     send(broker, topic, *map(json.loads, lines))
     ours, theirs = our_rows(broker, topic), confluents_rows(broker, topic, lambda data: json.loads(data)["payload"])
-    for row in (*ours, *theirs):  # tests/tables checks the columns that Connect writes as base64 or as counts
+    for row in (*ours, *theirs):  # tests/toolkit/tables checks the columns that Connect writes as base64 or as counts
         for state in row[-1].keys() & {"before", "after"}:
             row[-1][state] = [row[-1][state].get(name) for name in ("id", "name", "paid", "tags", "city")]
     assert (len(ours), ours) == (7, theirs)

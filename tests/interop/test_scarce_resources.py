@@ -17,7 +17,7 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from ottla.client.admin import ConfigResource
 from ottla.client.sync import Admin
-from tests.metrics.harness import Samples
+from tests.server.metrics.harness import Samples
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
 from tests.support.process import KILL, OTTLA, TERM, command, launched, serving, started

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from ottla.testing import EmbeddedBroker
 from tests.interop.brokers import OttlaBroker
-from tests.mirror.crashes import check_copy_through_crashes
-from tests.mirror.harness import commit, values
 from tests.support.pages import ROOT, Reader, left_to
 from tests.support.process import OTTLA, launched
+from tests.toolkit.mirror.crashes import check_copy_through_crashes
+from tests.toolkit.mirror.harness import commit, values
 
 
 def test_the_copy_survives_crashes_of_the_source_the_copier_and_the_target(tmp_path):

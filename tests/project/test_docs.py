@@ -249,9 +249,9 @@ def test_the_examples_of_all_commands_work(
     monkeypatch.setenv("OTTLA_BOOTSTRAP", reader.address)
     monkeypatch.setenv("OTTLA_REGISTRY", reader.registry_url)
     for path, context in leaf_commands():
-        if path.startswith("cluster "):  # these need PostgreSQL; tests/cluster/ runs them
+        if path.startswith("cluster "):  # these need PostgreSQL; tests/server/cluster/ runs them
             continue
-        if path.startswith("mirror "):  # these need two clusters; tests/mirror/ runs them
+        if path.startswith("mirror "):  # these need two clusters; tests/toolkit/mirror/ runs them
             continue
         if path.startswith("host "):  # these change /etc; tests/cli/commands/test_host.py runs them
             continue

@@ -20,8 +20,8 @@ from ottla.model import TopicId, TopicPartition
 from ottla.server.server import Server, StartError
 from ottla.server.storage.fs.files import LocalFileSystem
 from ottla.testing.cluster import broker_in_thread
-from tests.storage.disks import FaultyDisk
-from tests.storage.harness import TOPIC_ID, TP, LogHarness, start_manager
+from tests.server.storage.disks import FaultyDisk
+from tests.server.storage.harness import TOPIC_ID, TP, LogHarness, start_manager
 from tests.support.batches import writable_batch
 from tests.support.polling import wait_until
 

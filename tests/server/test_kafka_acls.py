@@ -5,7 +5,7 @@ import pytest
 from ottla.client import ClientProperties, TopicPartition, sync
 from ottla.errors import KafkaError, TopicAuthorizationFailed
 from ottla.testing.cluster import broker_in_thread
-from tests.storage.logdir.golden import unpack
+from tests.server.storage.logdir.golden import unpack
 from tests.support.acls import AUTHORIZER
 
 SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule required"

@@ -23,7 +23,7 @@ from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from tests.codecrafters.files import TopicFiles, lay_down, topic_id
-from tests.storage.harness import GOLDEN
+from tests.server.storage.harness import GOLDEN
 
 METADATA = "__cluster_metadata-0"
 

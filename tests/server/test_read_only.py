@@ -37,7 +37,7 @@ from ottla.server.broker.read_only import refuse_change
 from ottla.server.server import Server, StartError
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
-from tests.storage.logdir.golden import ADOPTED, CASES, digest, expectation, partitions_of, unpack
+from tests.server.storage.logdir.golden import ADOPTED, CASES, digest, expectation, partitions_of, unpack
 from tests.support.abandoned import open_files
 from tests.support.batches import batch
 from tests.support.group_wire import Member, commit, committed, find_coordinator, subscription, sync_all

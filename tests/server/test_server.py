@@ -17,7 +17,7 @@ from ottla.server.dialects.listener import ProtocolListener
 from ottla.server.server import Server, StartError
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
-from tests.storage.harness import make_batch
+from tests.server.storage.harness import make_batch
 
 METADATA = "__cluster_metadata-0"
 HOUR_S = 3600.0

@@ -18,8 +18,8 @@ from ottla.server.web.listening import listen, url_of
 from ottla.server.web.logins import LoginListener, log_in
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
-from tests.console.support import PATIENT, with_registry
-from tests.security.support import UNSIGNED_JAAS
+from tests.common.security.support import UNSIGNED_JAAS
+from tests.server.console.support import PATIENT, with_registry
 from tests.support.acls import AUTHORIZER
 from tests.support.registry import FREE, basic
 

@@ -9,13 +9,13 @@ from ottla.testing.memory import MemoryFileSystem
 IS_WINE = hasattr(ctypes.WinDLL("ntdll"), "wine_get_version")
 
 PATHS = """
-    tests/storage/cleanup/test_cleaner.py
-    tests/storage/cleanup/test_retention.py
-    tests/storage/fs
-    tests/storage/log/test_partition_log.py
-    tests/storage/log/test_recovery.py
-    tests/storage/partitions/test_moves.py
-    tests/storage/tools
+    tests/server/storage/cleanup/test_cleaner.py
+    tests/server/storage/cleanup/test_retention.py
+    tests/server/storage/fs
+    tests/server/storage/log/test_partition_log.py
+    tests/server/storage/log/test_recovery.py
+    tests/server/storage/partitions/test_moves.py
+    tests/server/storage/tools
     tests/test_commitlog.py
     tests/cli/commands/test_commands.py
     tests/cli/commands/test_input.py

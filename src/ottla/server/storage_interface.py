@@ -1,7 +1,7 @@
 """The interfaces between the broker and its storage engine, and the values that they exchange.
 
 `server/broker/` and `server/storage/` both import this module, and neither imports the other. Every engine guarantees
-the following, which `tests/engine/` checks:
+the following, which `tests/server/engines/` checks:
 
 * Only appends assign offsets. Appends to one partition get increasing offsets in call order.
 * `begin_append` is synchronous and writes or copies the batch before it returns, because receive buffers are reused. A

@@ -1,4 +1,4 @@
-"""`ottla backup` on real files. What happens inside a running broker is in `tests/storage/backup/`."""
+"""`ottla backup` on real files. What happens inside a running broker is in `tests/server/storage/backup/`."""
 
 import json
 import os

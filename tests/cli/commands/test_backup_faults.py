@@ -13,7 +13,7 @@ from ottla.client import sync
 from ottla.server.storage.backup.create import BackupWriter
 from ottla.server.storage.backup.files import LocalBackupFiles
 from tests.cli.harness import Ottla
-from tests.dialects.jafka import harness as jafka
+from tests.server.dialects.jafka import harness as jafka
 from tests.support.polling import wait_until
 from tests.support.process import started
 

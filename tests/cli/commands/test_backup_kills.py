@@ -16,7 +16,7 @@ from ottla.server.storage.backup.files import LocalBackupFiles
 from ottla.server.storage.backup.state import check_usable
 from ottla.server.storage.logdir.directory import DirectoryError
 from tests.cli.harness import Ottla
-from tests.metrics.harness import monitored, scrape
+from tests.server.metrics.harness import monitored, scrape
 from tests.support.kills import Run, fail, kill, press_ctrl_c, run_command
 from tests.support.polling import wait_until
 from tests.support.process import started

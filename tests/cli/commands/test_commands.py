@@ -14,7 +14,7 @@ import pytest
 from ottla.client import ProducerSettings, sync
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import DEAD, Ottla
-from tests.storage.logdir.golden import KEEP_TRANSACTIONS_OPEN, expectation, unpack
+from tests.server.storage.logdir.golden import KEEP_TRANSACTIONS_OPEN, expectation, unpack
 from tests.support.polling import TIMEOUT_SECONDS, wait_until
 from tools.reference.commands import leaf_commands
 

@@ -15,9 +15,9 @@ from ottla.toolkit.erasure.erasure import Erasure
 from ottla.toolkit.erasure.keys import Keys
 from ottla.toolkit.erasure.settings import TemporarySettings
 from tests.cli.harness import Ottla
-from tests.mirror.harness import Pair, committed, values
 from tests.support.acls import AUTHORIZER
 from tests.support.polling import wait_until
+from tests.toolkit.mirror.harness import Pair, committed, values
 
 pytestmark = pytest.mark.slow
 

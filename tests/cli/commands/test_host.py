@@ -30,10 +30,10 @@ from ottla.common.config.properties import read_properties
 from ottla.common.security.tls.certificates import create_authority, issue_certificate
 from ottla.server.broker.runtime.time_slices import run_to_completion
 from ottla.server.broker.security.credentials import create_initial_users
-from tests.broker.metadata.harness import start
 from tests.cli.harness import Ottla
 from tests.cli.json_shapes import misfit
 from tests.install import mail_server
+from tests.server.broker.metadata.harness import start
 from tests.support.process import started
 from tools.reference.commands import example_lines, leaf_commands
 from tools.reference.json_shapes import SHAPES

@@ -10,7 +10,7 @@ from ottla.client import ProducerSettings, TopicPartition, sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.toolkit.manage.health import ClusterHealth
 from tests.cli.harness import Ottla
-from tests.console.support import confirm, submit, text_of, visiting
+from tests.server.console.support import confirm, submit, text_of, visiting
 
 REQUIRED = "ottla.required.groups"
 CAP = "ottla.log.max.total.bytes"

@@ -11,7 +11,7 @@ from ottla.common.config.broker_config import BrokerConfig, ConfigError
 from ottla.common.config.broker_settings import OTTLA_SETTINGS
 from ottla.common.config.setting import READ_ONLY
 from tests.cli.harness import Ottla
-from tests.console.support import text_of, visiting
+from tests.server.console.support import text_of, visiting
 
 CAP, POLICY, REQUIRED = "ottla.log.max.total.bytes", "ottla.size.cap.policy", "ottla.required.groups"
 PREFIXED = {name for name in OTTLA_SETTINGS if name.startswith("ottla.")}

@@ -353,7 +353,7 @@ def test_another_tools_raw_bytes_are_not_removed_in_silence(load):
 
 
 def test_an_export_of_version_0_6_0_is_produced(ottla, ottla_broker):
-    file = Path(__file__).parents[2] / "tables/exported-by-0.6.0.parquet"
+    file = Path(__file__).parents[2] / "toolkit/tables/exported-by-0.6.0.parquet"
     ottla("topics", "create", "t", "--config", "retention.ms=-1")
     assert ottla("produce", "t", str(file), "-i", "parquet", "-q") == (0, "", "")
     assert [(one.key, one.value, one.headers, one.timestamp_ms) for one in ottla_broker.records("t")] == [

@@ -23,7 +23,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 from ottla.cli.common import schema_registry
 from ottla.client import sync
 from tests.cli.harness import Ottla
-from tests.schemas.generated import AvroTypes, fill_message, json_type, protobuf_classes
+from tests.common.schemas.generated import AvroTypes, fill_message, json_type, protobuf_classes
 
 VALUES = 12
 BY_TOPIC = {"subject.name.strategy": topic_subject_name_strategy}

@@ -12,7 +12,7 @@ from ottla.client import TopicPartition, sync
 from ottla.client.admin import ConfigResource
 from ottla.server.broker.share.blockage import REPORT_AFTER_SECONDS
 from tests.cli.harness import Ottla
-from tests.console.support import rows, text_of, visiting
+from tests.server.console.support import rows, text_of, visiting
 from tests.support.polling import wait_until
 
 JOBS = TopicPartition("jobs", 0)

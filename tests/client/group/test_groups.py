@@ -20,7 +20,7 @@ from ottla.client import (
 from ottla.client.consumer.consumer import core_of
 from ottla.errors import FencedInstanceId, OffsetOutOfRange
 from ottla.testing.cluster import broker_in_thread
-from tests.broker.transactions.harness import SimulatedBroker, simulate
+from tests.server.broker.transactions.harness import SimulatedBroker, simulate
 from tests.support.polling import until
 
 PARTITIONS = 4

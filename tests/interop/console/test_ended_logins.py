@@ -10,9 +10,9 @@ from ottla.acls import Acl, Operation, Permission, Resource
 from ottla.client import ClusterSettings, ConnectionSettings, TopicPartition
 from ottla.client.security import SaslScram
 from ottla.client.sync import Admin, Producer
+from tests.common.security.support import PASSWORD, SASL
 from tests.interop.console.actions import HTML, column, follow, submit
 from tests.interop.console.nginx import proxy
-from tests.security.support import PASSWORD, SASL
 from tests.support.acls import AUTHORIZER
 from tests.support.ports import find_free_port
 from tests.support.web import serve_with_http

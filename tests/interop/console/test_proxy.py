@@ -8,9 +8,9 @@ from playwright.sync_api import expect
 from ottla.client import ClusterSettings, ConnectionSettings
 from ottla.client.security import SaslScram
 from ottla.client.sync import Admin, Producer
+from tests.common.security.support import PASSWORD, SASL
 from tests.interop.console.actions import column, follow, submit
 from tests.interop.console.nginx import proxy
-from tests.security.support import PASSWORD, SASL
 from tests.support.pages import ROOT, left_to
 from tests.support.web import FREE, serve_with_http
 

@@ -9,8 +9,6 @@ from ottla.client.admin import ConfigResource
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity
 from ottla.client.sync import Admin
 from ottla.model import NO_LEADER_EPOCH, TopicPartition
-from tests.cluster.brokers import Cluster
-from tests.cluster.services import Postgres, isolated_seaweedfs
 from tests.interop.brokers import KafkaCluster
 from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla
 from tests.interop.crossing.seen import read_records
@@ -24,6 +22,8 @@ from tests.interop.mirror.applications import (
     send,
     values,
 )
+from tests.server.cluster.brokers import Cluster
+from tests.server.cluster.services import Postgres, isolated_seaweedfs
 from tests.support.acls import AS_SUPER_USER
 from tests.support.offsets import offsets
 from tests.support.polling import TIMEOUT_SECONDS, wait_until

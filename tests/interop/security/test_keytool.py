@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 
 from ottla.common.security.tls.certificates import issue_certificate
 from ottla.common.security.tls.stores import install_trust_store
-from tests.security.support import BROKER, CA
+from tests.common.security.support import BROKER, CA
 
 
 @pytest.mark.parametrize("imports_issuer", [False, True])

@@ -14,11 +14,11 @@ from ottla.client import DeadLetters, ProducerSettings, sync
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.errors import TopicAlreadyExists
 from ottla.model import TopicPartition
-from tests.cluster.brokers import Cluster
 from tests.interop.brokers import KafkaBroker, KafkaCluster
 from tests.interop.deployments import KINDS, running
 from tests.interop.share import queue_worker
 from tests.interop.share.conftest import QUICK
+from tests.server.cluster.brokers import Cluster
 from tests.support.polling import wait_until
 from tests.support.process import ServerProcess
 

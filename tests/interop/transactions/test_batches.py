@@ -14,10 +14,10 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from ottla.client import sync
-from tests.cluster.services import Postgres
 from tests.interop.deployments import running
 from tests.interop.transactions import batch_worker, pipelines
 from tests.interop.transactions.batch_worker import BAD_MULTIPLES, SESSION_SECONDS, SOURCES
+from tests.server.cluster.services import Postgres
 from tests.support.polling import wait_until
 from tests.support.process import ServerProcess
 

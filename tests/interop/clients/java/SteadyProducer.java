@@ -1,4 +1,4 @@
-// SteadyProducer ADDRESS TOPIC: the Java form of the producers in tests/cluster/hosts/programs.py.
+// SteadyProducer ADDRESS TOPIC: the Java form of the producers in tests/server/cluster/hosts/programs.py.
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.StringSerializer;

@@ -1,4 +1,4 @@
-// TimedClients ADDRESS CLIENT...: the Java form of tests/cluster/hosts/timed_clients.py.
+// TimedClients ADDRESS CLIENT...: the Java form of tests/server/cluster/hosts/timed_clients.py.
 import org.apache.kafka.clients.consumer.ConsumerGroupMetadata;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
