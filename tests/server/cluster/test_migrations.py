@@ -30,31 +30,6 @@ def test_brokers_that_start_together_apply_a_migration_once(postgres, urls, monk
     assert asyncio.run(open_services(*urls)).state == "active", "the previous release still starts"
 
 
-def test_a_backup_role_needs_no_new_grant_for_the_reserve(postgres, urls):
-    for table in ("reserve", "reserve_state"):
-        assert postgres.sql(f"select has_table_privilege('public', 'ottla.{table}', 'select')", urls[0]) == "t"
-
-
-@pytest.mark.parametrize("is_released", [False, True])
-def test_the_reserve_is_freed_for_good_and_its_limit_ends_with_space(
-    postgres, database_url, tmp_path, monkeypatch, is_released
-):
-    fill = "begin; insert into ottla.reserve select '' from generate_series(1, 100); rollback"
-    with monkeypatch.context() as previous_release:
-        names = list(migrations.MIGRATIONS)
-        earlier = {name: migrations.MIGRATIONS[name] for name in names[: names.index("empty-the-reserve")]}
-        previous_release.setattr(migrations, "MIGRATIONS", earlier)
-        asyncio.run(open_services(database_url, tmp_path.as_uri()))
-    postgres.sql(fill, database_url)
-    postgres.sql(f"update ottla.reserve_state set is_released = {is_released}", database_url)
-    asyncio.run(open_services(database_url, tmp_path.as_uri()))
-    state = "select pg_relation_size('ottla.reserve'), count(*) from ottla.reserve_state"
-    postgres.sql("update ottla.reserve_state set tried_at = now()", database_url)  # as 0.5.0 looks for space
-    assert postgres.sql(state, database_url) == f"0|{is_released:d}"
-    postgres.sql(f"{fill}; update ottla.reserve_state set is_released = false", database_url)  # and finds some
-    assert postgres.sql(state, database_url) == "0|0"
-
-
 def test_a_failed_migration_leaves_nothing_behind(postgres, urls, monkeypatch):
     monkeypatch.setitem(migrations.MIGRATIONS, "next", f"{ADD_COLUMN}; select 1 / 0")
     with pytest.raises(DatabaseError, match="division by zero"):

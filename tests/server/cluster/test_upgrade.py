@@ -58,7 +58,7 @@ def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_pa
     services = {"ottla.cluster.database": database_url, "ottla.cluster.store": store_url}
     with serve_with_http(tmp_path / "cache", settings=SETTINGS | LONG_LEASE | COLLECT_AT_ONCE | services) as broker:
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
-    assert applied_migrations(postgres, database_url) == set(MIGRATIONS)
+    assert applied_migrations(postgres, database_url) >= set(MIGRATIONS)
     assert findings(database_url, store_url) == []
 
     move_objects(database_url, store_url, "database")
@@ -117,7 +117,7 @@ def test_a_rolling_upgrade_under_load_loses_nothing(request, postgres, database_
         wait_for_writes()
 
         replace(first, first.stop, None)
-        assert applied_migrations(postgres, database_url) == set(MIGRATIONS)
+        assert applied_migrations(postgres, database_url) >= set(MIGRATIONS)
         replace(first, first.kill, previous_source)  # old brokers fence a new one, and one starts on the new tables
         for node in cluster.nodes:
             replace(node, node.stop, None)

@@ -2,18 +2,8 @@
 
 from collections.abc import Iterator, Mapping
 
-from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 from ottla.server.cluster.control.reports import Report
-
-
-def reported_policy(settings: BrokerConfig) -> str | None:
-    """Return None if there is no cap.
-
-    A broker of 0.14.0 without the setting deletes protected records, so it refuses to start beside a peer that reports
-    `block`. Without a cap, that would only prevent a harmless rollback.
-    """
-    return settings.text(POLICY_SETTING) if settings.integer(CLUSTER_CAP) >= 0 else None
 
 
 def describe_cap_differences(reports: Mapping[int, Report]) -> Iterator[str]:

@@ -19,7 +19,7 @@ from ottla.common.clock import Clock
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.listeners import Listener
 from ottla.common.config.retention_settings import format_retention
-from ottla.common.config.size_cap import CLUSTER_CAP
+from ottla.common.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 from ottla.common.health.health import Health, Problem, ProblemKind
 from ottla.errors import DuplicateBrokerRegistration
 from ottla.model import ProducerIdentity, TopicPartition
@@ -37,7 +37,6 @@ from ottla.server.broker.runtime.lease import Lease
 from ottla.server.cluster.control.access_settings import check_enforces_acls, check_matches_peers
 from ottla.server.cluster.control.addresses import describe_shared_addresses
 from ottla.server.cluster.control.advertised_ports import watch_advertised_ports
-from ottla.server.cluster.control.cap_policy import reported_policy
 from ottla.server.cluster.control.controller import SharedController
 from ottla.server.cluster.control.halt import check_active, halt
 from ottla.server.cluster.control.last_retention import check_last_retention, store_last_retention
@@ -141,7 +140,7 @@ class ControlPlane:
 
     @property
     def cap_policy(self) -> str | None:
-        return reported_policy(self.metadata.settings.values)
+        return self.metadata.settings.values.text(POLICY_SETTING)
 
     def problems(self) -> list[str]:
         """Return why this broker cannot serve; an empty list if it can."""

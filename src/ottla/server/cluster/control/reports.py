@@ -27,7 +27,7 @@ class Report(NamedTuple):
     warnings: list[str]
     """The other warnings that do not make it fail."""
     cap_policy: str | None
-    """None if there is no cap."""
+    """It has a meaning only if there is a cap."""
     version: str
 
 

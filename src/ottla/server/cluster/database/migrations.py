@@ -77,35 +77,13 @@ MIGRATIONS: Final[dict[str, str]] = {
         end $$;
         create trigger check_format before insert on lease for each row execute function check_format()
     """,
-    # Only 0.5.0 uses these tables, to hold back disk space. The grant keeps a backup role working that was given the
-    # earlier tables one by one.
-    "reserve-space": """
-        create unlogged table reserve (filler char(480)) with (fillfactor = 10, vacuum_truncate = false);
-        create table reserve_state (
-            singleton boolean primary key default true check (singleton),
-            size_bytes bigint not null default 0,
-            is_released boolean not null default false,
-            full_at_bytes bigint not null default 0,
-            tried_at timestamptz not null default '-infinity');
-        insert into reserve_state default values;
-        grant select on reserve, reserve_state to public
-    """,
-    # Brokers of 0.5.0 need both tables to start. Without the row they neither keep a reserve nor limit records. On a
-    # full disk the row stays until they find space, because their limit leaves the room that new brokers need to join.
-    "empty-the-reserve": """
-        truncate reserve;
-        delete from reserve_state where not is_released;
-        create function end_reserve() returns trigger language plpgsql as $$ begin
-            if tg_op = 'UPDATE' then delete from ottla.reserve_state where not is_released; end if;
-            return null;
-        end $$;
-        create trigger stay_empty before insert on reserve for each row execute function end_reserve();
-        create trigger end_with_space after update on reserve_state for each row execute function end_reserve()
-    """,
     # See `control/last_retention.py`.
     "last-retention": "alter table cluster add column retention text not null default ''",
 }
-"""The statements of each migration by name, in order. The table `migration` lists those that were applied."""
+"""The statements of each migration by name, in order. The table `migration` lists those that were applied.
+
+That table may also list `reserve-space` and `empty-the-reserve`, which 0.16.0 applies. Do not use those names again.
+"""
 
 SCHEMA_LOCK: Final = int.from_bytes(b"ottla")
 """The advisory lock under which tables are created or changed."""
