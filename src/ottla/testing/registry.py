@@ -111,9 +111,6 @@ def _login_listeners(host: BrokerHost) -> list[LoginListener]:
         return []
     own = server.own_listeners()
     targets = own.choose("registry", "its address", is_local=True, allows_anonymous=False)
-    if isinstance(targets, str):
-        raise RuntimeError(targets)
-
     listeners = [login_listener(target, _CLIENT, own.certificate) for target in targets]
     nodes = ",".join(host.addresses.values())  # any of them may be stopped
     return [one._replace(bootstrap=nodes) if one.bootstrap in host.addresses.values() else one for one in listeners]

@@ -26,7 +26,15 @@ from ottla.toolkit.errors import Refused
 
 _WITH_VALUE: Final = ("cluster-id", "add-scram", "config", "initial-controllers")
 _FLAGS: Final = ("ignore-formatted", "standalone", "no-initial-controllers")  # a single broker is its own controller
-_LONG_NAMES: Final = dict(zip("tScIgsN", (*_WITH_VALUE, *_FLAGS), strict=True))
+_LONG_NAMES: Final = {
+    "t": "cluster-id",
+    "S": "add-scram",
+    "c": "config",
+    "I": "initial-controllers",
+    "g": "ignore-formatted",
+    "s": "standalone",
+    "N": "no-initial-controllers",
+}
 _FORMATTED: Final = "the data directory is already formatted; add --ignore-formatted to accept that"
 
 
@@ -67,34 +75,47 @@ def _parse_format(words: Sequence[str]) -> Options:
 
 def _format(options: Options, memory: str, own: str) -> None:
     files = Files()
+    volume = _data_volume(options, own, files)
+    broker_has_started = os.path.exists(os.path.join(memory, "ottla.started"))
+    is_formatted = broker_has_started or (volume is not None and files.is_formatted(volume))
+
+    # The broker reads only the request of its own container if there is one, so that includes the volume's.
+    request_in_container = os.path.join(memory, "ottla.format")
+    earlier_request = read_format_request(request_in_container, files)
+    if earlier_request is None and volume is not None:
+        earlier_request = read_format_request(os.path.join(volume, FILE_NAME), files)
+    if (is_formatted or earlier_request is not None) and "ignore-formatted" not in options:
+        raise Refused(_FORMATTED)
+
+    request = _add_request(earlier_request, options)
+    if not broker_has_started:
+        write_format_request(request_in_container, request)
+    if is_formatted:
+        warn("the data directory is already formatted, and keeps its id and its users; add users with ottla users set")
+        return
+    if volume is not None:
+        _leave_on_volume(volume, request)
+    print_line(f"The broker will format {volume or 'its data directory in this container'} when it starts.")
+
+
+def _data_volume(options: Options, own: str, files: Files) -> str | None:
+    """Return the data directory if it outlasts this container. Without one, the broker must start in this container."""
     broker = Decision(serve_parser().parse_args(["--container", own]), os.environ, read_mount_points(), files)
-    shared = next((path for path in _log_dirs(options, broker) if outlasts_container(path, broker)), None)
-    if shared is None and os.getpid() == 1:  # no broker can follow in this container
+    volume = next((path for path in _log_dirs(options, broker) if outlasts_container(path, broker)), None)
+    if volume is None and os.getpid() == 1:  # the container ends with this command
         raise InvalidCommandLine(
             "format needs the broker's data volume, or must run in the broker's container; "
             "or set CLUSTER_ID and KAFKA_OTTLA_SCRAM_INITIAL_USERS there"
         )
-    own_request = os.path.join(memory, "ottla.format")
-    has_started = os.path.exists(os.path.join(memory, "ottla.started"))
-    has_data = has_started or (shared is not None and files.is_formatted(shared))
-    # The broker reads only the request of its own container if there is one, so that includes the volume's.
-    earlier = read_format_request(own_request, files)
-    if earlier is None and shared is not None:
-        earlier = read_format_request(os.path.join(shared, FILE_NAME), files)
-    if (has_data or earlier is not None) and "ignore-formatted" not in options:
-        raise Refused(_FORMATTED)
-    request = _add_request(earlier, options)
-    if not has_started:
-        write_format_request(own_request, request)
-    if has_data:
-        warn("the data directory is already formatted, and keeps its id and its users; add users with ottla users set")
-        return
-    if shared is not None:
-        with closed_to_others():
-            os.makedirs(shared, exist_ok=True)
-        write_format_request(os.path.join(shared, FILE_NAME), request)
-        give_to_owner(shared)
-    print_line(f"The broker will format {shared or 'its data directory in this container'} when it starts.")
+    return volume
+
+
+def _leave_on_volume(volume: str, request: FormatRequest) -> None:
+    """Store the request for a broker in another container, which may run as another user."""
+    with closed_to_others():
+        os.makedirs(volume, exist_ok=True)
+    write_format_request(os.path.join(volume, FILE_NAME), request)
+    give_to_owner(volume)
 
 
 def _log_dirs(options: Options, broker: Decision) -> Iterator[str]:

@@ -5,6 +5,7 @@ import asyncio
 import logging
 
 from ottla.cli.serve.port import ChildPort, load_port_tls
+from ottla.server.dialects.own_listeners import ServiceDisabled
 from ottla.server.server import Server
 from ottla.server.web.link import Calls, ConsoleTarget
 from ottla.server.web.listening import is_loopback
@@ -44,11 +45,15 @@ class HttpPort(ChildPort):
         options, registry = self._options, self._registry
         if options.console == "off":
             return "The console is turned off (--console off)."
-        listeners = self._server.own_listeners().choose(
-            "console", "--http", is_local=is_loopback(self._socket), allows_anonymous=options.console_allow_anonymous
-        )
-        if isinstance(listeners, str):
-            return listeners
+        try:
+            listeners = self._server.own_listeners().choose(
+                "console",
+                "--http",
+                is_local=is_loopback(self._socket),
+                allows_anonymous=options.console_allow_anonymous,
+            )
+        except ServiceDisabled as reason:
+            return str(reason)
         is_read_only = options.console == "read-only" or options.read_only is not None
         registry_url = None if registry is None or isinstance(registry.target, str) else registry.url
         return ConsoleTarget(

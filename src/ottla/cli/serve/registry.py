@@ -13,7 +13,7 @@ from ottla.common.schemas.extra import MissingExtra, require_extra
 from ottla.server.broker.broker import Broker
 from ottla.server.broker.runtime.loop import run_steps
 from ottla.server.broker.runtime.time_slices import Steps
-from ottla.server.dialects.own_listeners import current_certificate
+from ottla.server.dialects.own_listeners import ServiceDisabled, current_certificate
 from ottla.server.registry.storage.broker_topic import BrokerTopic
 from ottla.server.registry.storage.linked_topic import serve_call
 from ottla.server.server import Server
@@ -70,14 +70,15 @@ class RegistryPort(ChildPort):
     def target(self) -> OwnRegistry | str:
         """The registry's configuration, or why it is disabled. Available once the broker has started."""
         options, is_clustered = self._options, self._server.config.is_clustered
-        listeners = self._server.own_listeners().choose(
-            "registry",
-            "--registry",
-            is_local=is_loopback(self._socket),
-            allows_anonymous=options.registry_allow_anonymous,
-        )
-        if isinstance(listeners, str):
-            return listeners
+        try:
+            listeners = self._server.own_listeners().choose(
+                "registry",
+                "--registry",
+                is_local=is_loopback(self._socket),
+                allows_anonymous=options.registry_allow_anonymous,
+            )
+        except ServiceDisabled as reason:
+            return str(reason)
         if is_clustered and listeners[0].mechanisms and self._client is None:
             return (
                 "The registry is disabled: in a cluster with SASL it needs credentials of its own for the topic "

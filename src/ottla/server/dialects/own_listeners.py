@@ -16,6 +16,10 @@ lazy from ottla.common.security.tls.server import ServerTls
 lazy from ottla.server.dialects.secure import SecureListeners
 
 
+class ServiceDisabled(RuntimeError):
+    """No listener suits the console or the registry. The message says why, and what to change."""
+
+
 class OwnListeners:
     """The listeners of a started server."""
 
@@ -27,23 +31,23 @@ class OwnListeners:
         self._bound = bound
         self._secure = secure
 
-    def choose(self, service: str, flag: str, *, is_local: bool, allows_anonymous: bool) -> list[ListenerTarget] | str:
-        """Return the listeners of a service, or why it is disabled. SASL is preferred, so that people log in."""
+    def choose(self, service: str, flag: str, *, is_local: bool, allows_anonymous: bool) -> list[ListenerTarget]:
+        """Return the listeners of a service. SASL is preferred, so that people log in. Raises `ServiceDisabled`."""
         usable = [listener for listener in self._config.listeners if self._is_usable(listener)]
         if not usable:
-            return (
+            raise ServiceDisabled(
                 f"The {service} needs a Kafka listener that does not require client certificates; "
                 f"use `ottla {service}`."
             )
         if logins := self._logins([listener for listener in usable if listener.uses_sasl]):
             return logins
         if any(one.uses_sasl for one in self._config.listeners) and not allows_anonymous:
-            return (
+            raise ServiceDisabled(
                 f"The {service} is disabled: every SASL listener requires client certificates, so nobody could log in. "
                 f"Run `ottla {service} --login` with a certificate, or pass --{service}-allow-anonymous."
             )
         if not (is_local or allows_anonymous):
-            return (
+            raise ServiceDisabled(
                 f"The {service} is disabled: {flag} is not a loopback address and no listener offers a login. "
                 f"Add a SASL listener, or pass --{service}-allow-anonymous (ottla.{service}.allow.anonymous)."
             )

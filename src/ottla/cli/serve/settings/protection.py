@@ -80,22 +80,36 @@ def describe_mistake(mistake: str, meant: str) -> str:
 
 def changes_nothing(name: str, text: str, meant: str, config: BrokerConfig) -> bool:
     """Return whether the broker already does what `name=text` asks of the setting `meant`."""
-    if meant == "listener.security.protocol.map" and ":" not in text:
+    if meant == "listener.security.protocol.map" and ":" not in text:  # one protocol, as in `security.protocol=SSL`
         return all(listener.security_protocol == text.strip().upper() for listener in config.listeners)
-    setting = broker_setting(meant)
-    corrected, errors = BrokerConfig.examine({**config.raw, meant: text})
-    _, present_errors = BrokerConfig.examine(config.raw)
-    if setting is None or set(map(str, errors)) - set(map(str, present_errors)):
+    corrected = _with_correction(config, meant, text)
+    if corrected is None or broker_setting(meant) is None:
         return False
     if meant == "listener.security.protocol.map":
         return (corrected.listeners, corrected.controller_listeners) == (config.listeners, config.controller_listeners)
-    if meant in _FOR_AUTHORIZER and not config.text("authorizer.class.name"):
-        return True  # a restriction would have been an error above
+    return _would_be_ignored(meant, text, corrected) or _has_value(config, name, meant, corrected.explicit(meant))
+
+
+def _with_correction(config: BrokerConfig, meant: str, text: str) -> BrokerConfig | None:
+    """Return the settings as they would be without the slip, or None if they would then have a further error."""
+    corrected, errors = BrokerConfig.examine({**config.raw, meant: text})
+    _, present_errors = BrokerConfig.examine(config.raw)
+    return None if set(map(str, errors)) - set(map(str, present_errors)) else corrected
+
+
+def _would_be_ignored(meant: str, text: str, corrected: BrokerConfig) -> bool:
+    """Return whether the setting would have no effect even under its right name."""
+    if meant in _FOR_AUTHORIZER and not corrected.text("authorizer.class.name"):
+        return True  # a value that restricts access would have been an error
     # A demand for logins or TLS that no listener meets has no effect either, but the user must learn of that.
     is_demand = _asked_by(meant.upper().replace(".", "_"), text)
-    if not is_demand and meant in ignored_settings(corrected.raw, corrected.listeners):
-        return True
-    asked = corrected.explicit(meant)
+    return not is_demand and meant in ignored_settings(corrected.raw, corrected.listeners)
+
+
+def _has_value(config: BrokerConfig, name: str, meant: str, asked: object) -> bool:
+    """Return whether `meant` is already what `name` asks for. For example, 7 in `retention.days` is 168 hours."""
+    setting = broker_setting(meant)
+    assert setting is not None
     if isinstance(asked, int) and meant in BROKER_SETTINGS and _unit_ms(meant):
         # The finest unit that has a value applies, and any negative time is no limit.
         names = [synonym.name for synonym in setting.synonyms] or [meant]

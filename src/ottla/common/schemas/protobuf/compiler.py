@@ -2,7 +2,7 @@
 
 import base64
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
@@ -23,19 +23,31 @@ _UNKNOWN_META: Final = re.compile(r'Option "\(\.?confluent\.\w+_meta\)" unknown'
 
 def compile_source(source: Source) -> Files:
     """Compile a schema. Raises `InvalidSchema`."""
-    direct = {name: reference.text for name, reference in source.references}
     references: dict[str, Outline] = {}
-    for name, reference in dependencies(source):
-        _check_name(name)
-        if name.startswith("google/protobuf/") and name in built_in_texts():
-            continue  # some clients register these, but options and JSON depend on the real definitions
-        if name in references and direct.get(name, reference.text) != reference.text:
-            continue  # of several versions of a file, the schema's own reference counts, or else the last
+    for name, text in _chosen_references(source):
         try:
-            references[name] = _standard_text(reference.text, references)
+            references[name] = _standard_text(text, references)
         except InvalidSchema as error:
             raise InvalidSchema(f"{name}: {error}") from None
     return _compile_text(_standard_text(source.text, references), references)
+
+
+def _chosen_references(source: Source) -> Iterator[tuple[str, str]]:
+    """Yield the name and the text of each file to compile, after the files that it imports.
+
+    References can lead to several versions of one file, of which a later one replaces an earlier one. But if the schema
+    itself refers to a version of that file, no other version replaces it.
+    """
+    own_versions = {name: reference.text for name, reference in source.references}
+    seen: set[str] = set()
+    for name, reference in dependencies(source):
+        _check_name(name)
+        # Some clients register Google's files, but options and JSON depend on the real definitions.
+        is_built_in = name.startswith("google/protobuf/") and name in built_in_texts()
+        is_overruled = name in seen and own_versions.get(name, reference.text) != reference.text
+        if not (is_built_in or is_overruled):
+            seen.add(name)
+            yield name, reference.text
 
 
 def _check_name(name: str) -> None:

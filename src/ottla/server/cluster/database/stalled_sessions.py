@@ -27,16 +27,23 @@ from ottla.server.cluster.limits import Limits
 # A transaction that has locked or changed a row holds an exclusive lock on its own id. PostgreSQL counts a session as
 # idle in its transaction while it still sends the end of a result. `set_config` silences the warning about a session
 # that another broker has just ended.
-_END: Final = f"""select set_config('client_min_messages', 'error', true), pid, pg_terminate_backend(pid)
-    from pg_stat_activity as session
-    where datname = current_database() and wait_event_type = 'Client'
-    and (state = 'active' or (state <> 'idle' and wait_event = 'ClientWrite'))
-    and state_change < now() - $1::float * interval '1 second'
-    and (select bool_or(locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = {SESSION_MARK})
-            and (bool_or(mode = 'ExclusiveLock' and locktype <> 'virtualxid')
-                 or state_change < now() - interval '1 second' *
-                    max(objid::bigint) filter (where locktype = 'advisory' and classid = {LIMIT_MARK}))
-         from pg_locks where pid = session.pid and granted)"""
+_END: Final = f"""
+    with waiting_for_client as (
+        select pid, now() - state_change as waited from pg_stat_activity
+        where datname = current_database() and wait_event_type = 'Client'
+        and (state = 'active' or (state <> 'idle' and wait_event = 'ClientWrite'))
+        and state_change < now() - $1::float * interval '1 second'
+    ), judged as (
+        select * from waiting_for_client as session, lateral (
+            select bool_or(locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = {SESSION_MARK})
+                       as is_ours,
+                   bool_or(mode = 'ExclusiveLock' and locktype <> 'virtualxid') as holds_locks,
+                   max(objid::bigint) filter (where locktype = 'advisory' and classid = {LIMIT_MARK})
+                       * interval '1 second' as own_limit
+            from pg_locks where pid = session.pid and granted) as locks
+    )
+    select set_config('client_min_messages', 'error', true), pid, pg_terminate_backend(pid)
+    from judged where is_ours and (holds_locks or waited > own_limit)"""
 _IS_LOCK_AWAITED: Final = """select true from pg_stat_activity
     where datname = current_database() and wait_event_type = 'Lock'"""
 
