@@ -117,7 +117,7 @@ HangingSync = namedtuple("HangingSync", "process done")
 
 
 class SimulatedThreads:
-    """An `engine.Offload` whose jobs start and complete after random delays, and so in any order."""
+    """An `Offload` whose jobs start and complete after random delays, and so in any order."""
 
     def __init__(self, loop, random):
         self.slowest_seconds = 0

@@ -42,7 +42,7 @@ def golden_lines(name: str) -> Iterator[dict[str, Any]]:
 
 
 class ManualOffload:
-    """An `engine.Offload` whose loop and threads move when the test says so."""
+    """An `Offload` whose loop and threads move when the test says so."""
 
     def __init__(self) -> None:
         self.callbacks: deque[Callable[[], None]] = deque()

@@ -7,7 +7,7 @@ from ottla.server.storage_interface import BrokerEndpoint
 
 
 class LocalMembership:
-    """The `engine.Membership` of a single broker. Addresses are set after binding, which resolves port 0."""
+    """The `Membership` of a single broker. Addresses are set after binding, which resolves port 0."""
 
     __slots__ = ("_endpoints", "_node_id", "_rack")
 

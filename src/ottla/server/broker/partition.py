@@ -56,7 +56,7 @@ NOT_FOUND = TimestampOffset(NO_TIMESTAMP_MS, NO_OFFSET, NO_LEADER_EPOCH)
 class PartitionRead:
     """The result of fetching one partition: spans to send, or an error.
 
-    `available_bytes`, `is_behind` and `pending` come from `engine.ReadResult`.
+    `available_bytes`, `is_behind` and `pending` come from `ReadResult`.
 
     `aborted_transactions` is None except under
     read_committed. The owner must send the spans, which releases them, or call `release`.

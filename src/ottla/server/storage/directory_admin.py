@@ -18,7 +18,7 @@ from ottla.server.storage_interface import (
 
 
 class DirectoryAdmin:
-    """The local `engine.LogDirectories`."""
+    """The local `LogDirectories`."""
 
     __slots__ = ("_filesystem", "_loader", "_moves", "_registry", "space")
 

@@ -1,4 +1,4 @@
-"""The local `engine.RecordLog`: creates, deletes and routes requests to the logs of all partitions.
+"""The local `RecordLog`: creates, deletes and routes requests to the logs of all partitions.
 
 Startup calls `open`, `find_logs`, `begin` (the first step that writes), `resolve_deleted`, `review_losses`, `recover`
 and `start_maintenance`. Shutdown calls `prepare_close`, `when_idle` and `close`. Everything runs on the event loop

@@ -1,4 +1,4 @@
-"""The local `engine.StateStore` for internal topics such as `__consumer_offsets` and `__transaction_state`.
+"""The local `StateStore` for internal topics such as `__consumer_offsets` and `__transaction_state`.
 
 Each append is one batch. Compaction takes the place of snapshots, so a load checks the whole log, but decodes only the
 batches that `live_batches` finds. A corrupt log is not loaded at all, because the latest value of any key could be

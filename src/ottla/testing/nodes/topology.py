@@ -15,7 +15,7 @@ class CoordinatorKey(NamedTuple):
 
 
 class NodeTopology:
-    """The `engine.Membership` of a broker with `count` nodes, whose ids start at its own `node_id`."""
+    """The `Membership` of a broker with `count` nodes, whose ids start at its own `node_id`."""
 
     def __init__(self, count: int) -> None:
         self.count = count

@@ -24,7 +24,7 @@ SHORTEST_SECONDS: Final = 0.001
 
 
 class LoopOffload:
-    """The `engine.Offload` of an event loop. Threads start on demand."""
+    """The `Offload` of an event loop. Threads start on demand."""
 
     __slots__ = (
         "_is_closed",

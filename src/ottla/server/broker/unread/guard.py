@@ -1,4 +1,4 @@
-"""`GroupGuard`: the broker's `engine.RetentionGuard`. It starts a review of the deletions that an engine plans.
+"""`GroupGuard`: the broker's `RetentionGuard`. It starts a review of the deletions that an engine plans.
 
 The engine waits for the review, and a full disk may be waiting for the engine. So a review has a deadline and never
 fails. The engine gets whatever the review has found out by then, and the rest counts as unfinished.

@@ -7,7 +7,7 @@ A review has two phases. `prepare` runs before the deletion, and does everything
 3. For each group that the deletion will overtake, it finds the empty offsets ahead of the group, such as transaction
    markers. They are no loss, and once they are deleted they cannot be told from records.
 
-The other methods are those of `engine.DeletionReview`. The engine calls them as it deletes, and they never wait.
+The other methods are those of `DeletionReview`. The engine calls them as it deletes, and they never wait.
 
 Requests are served between the two phases, so the positions can be out of date in either direction:
 

@@ -9,7 +9,7 @@ from ottla.server.storage_interface import BrokerEndpoint
 
 
 class ClusterMembership:
-    """The `engine.Membership` of a cluster broker, read from the metadata."""
+    """The `Membership` of a cluster broker, read from the metadata."""
 
     __slots__ = ("_view",)
 

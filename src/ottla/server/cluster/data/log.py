@@ -1,4 +1,4 @@
-"""The cluster's `engine.SharedLog`: routes each call to the partition's cached log, the committer or the store."""
+"""The cluster's `SharedLog`: routes each call to the partition's cached log, the committer or the store."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -63,7 +63,7 @@ from ottla.server.storage_interface import (
 
 
 class ClusterLog:
-    """Also the broker's `engine.LogDirectories`, with the cache as the only directory."""
+    """Also the broker's `LogDirectories`, with the cache as the only directory."""
 
     _cold: ColdReader
 

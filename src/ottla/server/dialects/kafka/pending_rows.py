@@ -1,4 +1,4 @@
-"""Per-partition results that may have to wait until data is loaded (`engine.Pending`)."""
+"""Per-partition results that may have to wait until data is loaded (`Pending`)."""
 
 from collections import deque
 from collections.abc import Callable

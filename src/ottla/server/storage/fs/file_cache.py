@@ -181,7 +181,7 @@ class OpenFiles:
 
 @final
 class SegmentSpan:
-    """The local `engine.FileSpan`: a byte range of a segment file that stays open until `release`."""
+    """The local `FileSpan`: a byte range of a segment file that stays open until `release`."""
 
     __slots__ = ("_file", "file_descriptor", "position", "size_bytes")
 

@@ -1,4 +1,4 @@
-"""All logs in Jafka's format: the `LogFormat` and `engine.RecordLog` of topics with `ottla.format=jafka`.
+"""All logs in Jafka's format: the `LogFormat` and `RecordLog` of topics with `ottla.format=jafka`.
 
 A topic's log is opened on first use. A mirror of a Kafka-format log is opened when a Jafka client or
 retention needs it.

@@ -263,7 +263,7 @@ class JafkaTopicLog(JafkaLog):
         return ticket
 
     def read_records(self, offset: int, limit: ReadLimit) -> ReadResult:
-        """Convert up to `READ_BYTES` of records from `offset` into a batch; see `engine.RecordLog.read`.
+        """Convert up to `READ_BYTES` of records from `offset` into a batch; see `RecordLog.read`.
 
         Raises `OffsetOutOfRange`, `CorruptMessage`, `KafkaStorageError`.
         """

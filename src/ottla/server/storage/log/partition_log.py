@@ -210,7 +210,7 @@ class PartitionLog:
         log_append_time_ms: int = NO_TIMESTAMP_MS,
         transaction_version: int = 0,
     ) -> Ticket:
-        """Append one batch; see `engine.RecordLog.begin_append`.
+        """Append one batch; see `RecordLog.begin_append`.
 
         `transaction_version` determines whether a marker must bump the producer epoch (KIP-890).
         """
@@ -258,7 +258,7 @@ class PartitionLog:
         return ticket
 
     def append_together(self, batches: Sequence[ValidatedBatch], leader_epoch: int) -> Sequence[Ticket]:
-        """Append a prefix of `batches` with one write; see `engine.RecordLog.begin_appends`.
+        """Append a prefix of `batches` with one write; see `RecordLog.begin_appends`.
 
         Only batches that change nothing but the log end and one producer's sequence qualify, so a failed write needs no
         other rollback. Rolls, new epochs, duplicates and transactions are left to `append`.
@@ -687,7 +687,7 @@ class PartitionLog:
     # ---- reading
 
     def read(self, offset: int, limit: ReadLimit) -> ReadResult:
-        """Read from one segment, see `engine.RecordLog.read`."""
+        """Read from one segment, see `RecordLog.read`."""
         if offset < self.log_start_offset or offset > self.log_end_offset:
             raise OffsetOutOfRange(
                 f"offset {offset} of {self.partition} is not in [{self.log_start_offset}, {self.log_end_offset}]"

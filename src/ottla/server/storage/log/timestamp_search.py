@@ -177,7 +177,7 @@ def _segments_with_timestamps(log: PartitionLog) -> Iterator[Segment]:
 
 
 def offset_for_timestamp(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
-    """See `engine.RecordLog.offset_for_timestamp`. Raises `OSError` and `SearchPaused`."""
+    """See `RecordLog.offset_for_timestamp`. Raises `OSError` and `SearchPaused`."""
     if timestamp_ms in (EARLIEST_TIMESTAMP, EARLIEST_LOCAL_TIMESTAMP):
         return TimestampOffset(NO_TIMESTAMP_MS, log.log_start_offset, _earliest_epoch(log))
     if timestamp_ms == LATEST_TIMESTAMP:

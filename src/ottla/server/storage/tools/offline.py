@@ -17,7 +17,7 @@ NEVER_MS: Final = 2**61
 
 
 class InlineOffload:
-    """An `engine.Offload` for offline tools, which runs all work immediately."""
+    """An `Offload` for offline tools, which runs all work immediately."""
 
     def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         work()
