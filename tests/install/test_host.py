@@ -62,11 +62,11 @@ def install_python(host):
     host.run(install)
 
 
-def start_mail_server(host, keys=LIVE, python="python3.15"):
+def start_mail_server(host, keys=LIVE):
     host.write("/srv/mail_server.py", Path(__file__).with_name("mail_server.py").read_text())
     host.write(
         "/etc/systemd/system/mail.service",
-        f"[Service]\nExecStart={python} /srv/mail_server.py {keys}/fullchain.pem {keys}/privkey.pem\n"
+        f"[Service]\nExecStart=python3.15 /srv/mail_server.py {keys}/fullchain.pem {keys}/privkey.pem\n"
         "StandardOutput=append:/srv/mail\n[Install]\nWantedBy=multi-user.target\n",
     )
     host.run("systemctl enable --now mail")
@@ -129,6 +129,7 @@ def with_packages(tmp_path_factory):
     """The root file system of an empty host with the packages of the production guide."""
     with booted(tmp_path_factory.mktemp("packages")) as host:
         assert host.attempt("command -v python3 python3.15 gcc restic").returncode
+        assert "python3.15 was not found" in host.attempt("contrib/install").stderr
         install_python(host)
         steps = "\n".join(commands("production.md", "test_the_page_sets_up_a_secured_broker"))
         host.run("\n".join(re.findall(r"(?m)^apt-get .*", steps)))
@@ -500,48 +501,45 @@ def test_a_failed_check_of_the_mail_server_leaves_no_port_open(tmp_path, with_pa
 # ---- a host of the previous release
 
 
-def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp_path):
-    def python():
-        return host.run(f"readlink /proc/{host.show('ottla', 'MainPID')}/exe")
+def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp_path, with_packages):
+    def check_that_it_runs(release):
+        assert (version(host).removesuffix(".dev0"), orders(host)) == (release, {"old", "new"})
+        assert "ottla.required.groups" in host.run(f"ottla topics describe orders {ADMIN}")
 
-    with booted(tmp_path) as host:
+    with booted(tmp_path, with_packages) as host:
         (clone := host.root / "root/previous").mkdir()
         extract(LATEST, clone)
         guide = left_to(clone / "docs/operations/production.md", NAME + "test_the_page_sets_up_a_secured_broker")
-        packages, *steps = [step.text for step in guide]
-        host.run(packages.replace("apt-get update", ""))
+        _, *steps = [step.text for step in guide]
         supply_what_the_reader_has(host, RESTIC_ENV, "/root")
-        start_mail_server(host, python="python3")
+        start_mail_server(host)
         host.write("/root/shop.password", "shop-sesame\n")
         for step in steps:
             follow(host, f"cd /root/previous\n{step}")
         produce(host, "old")
+        # A rollback must find the previous release's table of settings, for those in the file and those of a topic.
+        host.run(f"grep -q ^ottla {SETTINGS}")
+        host.run(f"ottla topics alter orders --config ottla.required.groups=billing {ADMIN}")
         host.run("systemctl start ottla-backup")
-        debians_python = python()
-        assert debians_python.startswith("/usr/bin/")
 
         make_a_new_release(host, "99.0.0")  # the tree may still have the previous release's number
-        assert "python3.15 was not found" in host.attempt("contrib/install").stderr
-        assert "needs Python 3.15 or newer" in host.attempt("contrib/install --python /usr/bin/python3").stderr
-        install_python(host)
-        host.run("rm /usr/local/bin/python3.15")  # a rollback must not need it
-        upgrade = "contrib/install --python /opt/python3.15/bin/python3"
-        host.run(upgrade)
+        host.run("contrib/install")
         produce(host, "new")
-        assert (version(host), orders(host), python()) == ("99.0.0", {"old", "new"}, "/opt/python3.15/bin/python3.15")
+        check_that_it_runs("99.0.0")
         check_that_a_bad_renewal_is_refused(host)
 
         host.run("contrib/install --rollback")
-        assert (version(host).removesuffix(".dev0"), orders(host), python()) == (LATEST, {"old", "new"}, debians_python)
+        check_that_it_runs(LATEST)
 
         # The new release gets a further setting, so a rollback must know whether a topic has that setting.
         # Then the release loses its Python and cannot start, so only the old release can read the metadata.
-        host.run(upgrade)
+        host.run("contrib/install")
         host.run("""echo '"ottla.later"' > /opt/ottla/lib/python3.15/site-packages/ottla/common/config/later.py""")
-        assert host.attempt("mv /opt/python3.15 /opt/lost; systemctl restart ottla").returncode
+        broken = host.run("realpath /opt/ottla").strip()
+        assert host.attempt(f"mv {broken}/bin {broken}/lost; systemctl restart ottla").returncode
         host.run("contrib/install --rollback")
-        assert (version(host).removesuffix(".dev0"), orders(host)) == (LATEST, {"old", "new"})
+        check_that_it_runs(LATEST)
 
-        host.run(f"mv /opt/lost /opt/python3.15; {upgrade}; systemctl stop ottla; rm -r /var/lib/ottla")
+        host.run(f"mv {broken}/lost {broken}/bin; contrib/install; systemctl stop ottla; rm -r /var/lib/ottla")
         host.run("ottla host restore; systemctl start ottla")
         assert (version(host), orders(host)) == ("99.0.0", {"old"})
