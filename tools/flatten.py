@@ -45,7 +45,7 @@ def module_source(name: str) -> str:
     parts = [_new_struct(cls) for cls in structs] + [_message(cls) for cls in messages]
     body = "\n\n\n".join("\n".join(_folded(lines)) for lines in parts)
     called = ("lacking", "misplaced", "read_unknown_tags", "write_tags", "write_unknown_tags")
-    used = ", ".join(["ValueCodec", *(name for name in called if f" {name}(" in body)])
+    used = "\n".join(f"    {one}," for one in ("ValueCodec", *(name for name in called if f" {name}(" in body)))
     own = "\n".join(f"    {cls.__name__}," for cls in sorted(structs, key=lambda cls: cls.__name__.lower()))
     return f'''"""Flat codecs of `{name}`.
 
@@ -60,7 +60,9 @@ from mypy_extensions import i64
 from {name} import (
 {own}
 )
-from ottla.common.protocol.plans import {used}
+from ottla.common.protocol.plans import (
+{used}
+)
 from ottla.common.protocol.primitives import Reader, Writer
 from ottla.common.protocol.schema import ZERO_UUID, Records, UnknownTag
 

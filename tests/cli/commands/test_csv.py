@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from ottla.cli.common import input_lines
+from ottla.toolkit.loading import input_lines
 from tests.support.process import OTTLA
 
 PLAIN = 'id,name,note\n1,Müller,"a, ""b""\nc"\n2,bob,\n'
@@ -192,7 +192,7 @@ def test_an_unfinished_object_is_sent_although_its_pipe_stays_open(monkeypatch):
         await asyncio.Event().wait()
 
     async def first_lines():
-        return await asyncio.wait_for(anext(input_lines.with_start(pipe(), "pipe", lambda lines: True)), 60)
+        return await asyncio.wait_for(anext(input_lines.with_start(pipe(), "pipe", lambda lines: True, print)), 60)
 
     assert asyncio.run(first_lines()) == ([b"{"], False)
 

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.common import input_lines
-from ottla.toolkit.loading import csv_input
+from ottla.toolkit.loading import csv_input, input_lines
 from tests.cli.harness import Ottla
 
 PAYMENTS = "Day;Payee;Amount\n08.12.2025;rent;200\n05.12.2025;baker;-62,3\n"

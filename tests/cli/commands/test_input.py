@@ -8,10 +8,10 @@ import uuid
 
 import pytest
 
-from ottla.cli.common import input_lines
 from ottla.cli.main import main
 from ottla.common.records.builder import BatchBuilder
 from ottla.errors import MessageTooLarge
+from ottla.toolkit.loading import input_lines
 from tests.support.memory import allocated_by
 
 BOM = b"\xef\xbb\xbf"

@@ -13,9 +13,9 @@ import pytest
 
 from ottla.cli.commands.produce import command
 from ottla.cli.commands.produce.sender import topic_sender
-from ottla.cli.common import input_lines
 from ottla.cli.main import main
 from ottla.client.producer.producer import ProducerSettings
+from ottla.toolkit.loading import input_lines
 from ottla.toolkit.loading.input_record import InputRecord, runs_of
 from ottla.toolkit.loading.sending import TopicSender
 

@@ -28,7 +28,7 @@ from ottla.server.broker.security import quotas
 from tests.support.collector import without_full_collections
 
 SOURCE = Path(__file__).parents[3] / "src" / "ottla"
-ONLY_CHECKS = SOURCE / "config" / "broker_changes.py"
+ONLY_CHECKS = SOURCE / "common" / "config" / "broker_changes.py"
 """Reads settings to hold what is to be changed against them."""
 MAPPING_READERS = frozenset({BrokerConfig.get.__name__})
 BROKER_READERS = MAPPING_READERS | {
@@ -144,7 +144,9 @@ def is_broker_setting_effective(name: str) -> bool:
 @cache
 def modules() -> Mapping[Path, ast.Module]:
     """The code that serves: clients and commands have settings of their own, and tests read what they like."""
-    paths = [path for path in SOURCE.rglob("*.py") if path.relative_to(SOURCE).parts[0] not in ("client", "cli")]
+    paths = [
+        path for path in SOURCE.rglob("*.py") if path.relative_to(SOURCE).parts[0] not in ("client", "cli", "toolkit")
+    ]
     paths.append(SOURCE / "cli" / "serve" / "config.py")  # `serve` opens the ports of the console and the registry
     return {path: ast.parse(path.read_text(encoding="utf-8")) for path in paths}
 
@@ -165,7 +167,7 @@ def names_read(readers: frozenset[str], argument_count: int) -> frozenset[str]:
 @cache
 def topic_settings_refused() -> frozenset[str]:
     """What is looked at when a topic would set it, and comes no further."""
-    table = modules()[SOURCE / "config" / "topic_settings.py"]
+    table = modules()[SOURCE / "common" / "config" / "topic_settings.py"]
     return frozenset(read.name for read in settings_read(table, {}) if read.reader in MAPPING_READERS)
 
 

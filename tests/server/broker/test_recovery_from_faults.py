@@ -33,7 +33,7 @@ def problems(world):
 
 def without_descriptors(constructor):
     """Fail the first use of a class as its import would. Imports do not go through the simulated disk."""
-    return patch(f"ottla.{constructor}.__init__", side_effect=NO_DESCRIPTORS)
+    return patch(f"ottla.server.{constructor}.__init__", side_effect=NO_DESCRIPTORS)
 
 
 async def after_next_write(world):

@@ -1,14 +1,14 @@
 import pytest
 
 TIME_LIMITS = (
-    "console.pages.records.PROGRESS_SECONDS",
-    "console.pages.resend.PATIENCE_SECONDS",
-    "console.pages.selection.SUBJECT_SECONDS",
-    "console.queries.health.MAX_SECONDS",
-    "console.queries.lag.TIME_LAG_SECONDS",
-    "console.queries.outcomes.MAX_SECONDS",
-    "client.admin.losses.MAX_SECONDS",
-    "search.sampling.MAX_SECONDS",
+    "server.console.pages.records.PROGRESS_SECONDS",
+    "server.console.pages.resend.PATIENCE_SECONDS",
+    "server.console.pages.selection.SUBJECT_SECONDS",
+    "server.console.queries.health.MAX_SECONDS",
+    "server.console.queries.lag.TIME_LAG_SECONDS",
+    "server.console.queries.outcomes.MAX_SECONDS",
+    "toolkit.manage.losses.MAX_SECONDS",
+    "toolkit.search.sampling.MAX_SECONDS",
 )
 
 

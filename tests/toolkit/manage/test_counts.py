@@ -126,7 +126,7 @@ SMALL_THEN_LARGE = [Write(0, 8, 1, "plain", 0), Write(0, 8, 1, "abort", 0), Writ
 @example([Write(0, 3, 1, "commit", 0)], [Write(2, 5, 1, "plain", 0)], 3, ("retention.ms", 2 * MINUTE_MS))
 def test_no_announced_number_is_too_low(ottla_broker, monkeypatch, before, after, position, limit):
     for module in ("losses", "impact"):
-        monkeypatch.setattr(f"ottla.client.admin.{module}.MAX_SECONDS", 60)
+        monkeypatch.setattr(f"ottla.toolkit.manage.{module}.MAX_SECONDS", 60)
     producers = [
         lambda: sync.Producer(ottla_broker.address, settings=ProducerSettings(linger_ms=0)),
         lambda: sync.Producer(ottla_broker.address, settings=ProducerSettings(linger_ms=0, transactional_id="writer")),

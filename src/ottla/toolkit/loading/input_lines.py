@@ -262,7 +262,8 @@ def _doubt_if_utf8(chunk: bytes, source: str, encoding: str) -> None:
     if len(as_given) == len(chunk) and (found := re.search(r"[^\0-\x7f]", as_utf8)):
         garbled = found[0].encode().decode(encoding, "replace")
         doubt(
-            f"{source} is valid UTF-8, and {encoding} turns its {found[0]!r} into {garbled!r}; omit --encoding for it"
+            f"{source} is valid UTF-8, and {encoding} turns its {found[0]!r} into {garbled!r}; omit --encoding for it",
+            name=Mistake.CHANGED_VALUE,
         )
 
 
