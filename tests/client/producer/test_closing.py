@@ -1,20 +1,21 @@
-"""A close delivers the buffer. Once cancelled, it gives up only after 8 s without a delivery."""
+"""A close delivers the buffer. A cancellation does not shorten it, and the end of a block calls it."""
 
 import asyncio
 import signal
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
 from ottla.client import Admin, Consumer, Producer, ProducerSettings, sync
-from ottla.client.errors import DeliveryExpired
+from ottla.client.errors import ClientClosed, DeliveryExpired
 from ottla.common.protocol.apis import ApiKey
 from ottla.errors import UnknownTopicOrPartition
 from tests.client.scripted import TOPIC, ScriptedCluster
 from tests.client.scripted_producer import a_producer, send_each, throttle
 from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.process import Bug
 from tests.simulation.applications.scripted import staged
 from tests.support.polling import wait_until
 
@@ -82,7 +83,7 @@ async def test_a_cancelled_close_delivers_the_buffer_across_a_restart(script, en
     for _ in range(5):
         closing.cancel()
         await asyncio.sleep(1)
-    await restart_after(script, 0)
+    await restart_after(script, 60)
     await asyncio.wait([closing])
     assert (closing.cancelled(), await stored()) == (True, [b"stored", b"buffered"])
 
@@ -113,29 +114,21 @@ async def test_cancelling_all_tasks_again_and_again_does_not_discard_the_buffer(
 @pytest.mark.parametrize("delay", [0, 30])
 @pytest.mark.parametrize("end", [*ENDS, "sleep"])
 @staged
-async def test_a_cancelled_close_reports_its_loss_after_eight_seconds_without_a_delivery(script, end, delay):
+async def test_a_cancelled_close_explains_its_wait_and_reports_the_records_that_expire(script, end, delay):
     closing = await closing_in_an_outage(script, end)
-    await asyncio.sleep(delay)
     began = script.loop.now
+    await asyncio.sleep(delay)
     closing.cancel()
-    script.loop.call_later(5, closing.cancel)
+    script.loop.call_later(2, closing.cancel)
+    await asyncio.sleep(3.1)
+    (notice,) = [warning for warning in script.warnings if "Ctrl-C" in warning]
+    assert notice.startswith("waiting for the delivery of 1 record (last error: ")
     with pytest.raises(asyncio.CancelledError) as raised:
         await closing
-    assert script.loop.now - began == pytest.approx(8, abs=0.1)
+    assert script.loop.now - began == pytest.approx(ProducerSettings().delivery_timeout_ms / 1000, abs=2)
     assert raised.value.__notes__ == ["the producer closed with 1 undelivered records"]
-    assert any("1 record failed" in warning for warning in script.warnings), script.warnings
+    assert "not delivered within delivery.timeout.ms" in script.warnings[-1]
     await restart_after(script, 0)
-
-
-@staged
-async def test_the_time_in_which_the_loop_is_blocked_is_no_stall(script):
-    closing = await closing_in_an_outage(script, "close")
-    closing.cancel()
-    await asyncio.sleep(0.1)
-    script.loop.now += 20
-    await restart_after(script, 1)
-    await asyncio.wait([closing])
-    assert await stored() == [b"stored", b"buffered"]
 
 
 def test_a_timeout_around_a_slow_close_is_raised_once_all_records_are_delivered():
@@ -206,6 +199,46 @@ async def test_abandon_ends_a_close_at_once(script):
     await restart_after(script, 0)
 
 
+# ---- a subclass's close
+
+
+class Audited(Producer):
+    failure = None
+
+    async def close(self):
+        await self.send("t", b"last")
+        if self.failure is not None:
+            raise self.failure
+        await super().close()
+
+
+@pytest.mark.parametrize("error", [None, LookupError, asyncio.CancelledError])
+@pytest.mark.parametrize("failure", [None, Bug, UnknownTopicOrPartition])
+@staged
+async def test_a_block_calls_an_override_of_close_and_its_own_exception_wins(script, failure, error):
+    await script.fill("t", 0)
+    with pytest.raises(error or failure) if error or failure else nullcontext():
+        async with Audited(PLAIN_ADDRESS, clock=script.loop) as producer:
+            producer.failure = failure
+            await producer.enqueue("t", b"first")
+            if error is not None:
+                raise error
+    assert await stored() == [b"first", b"last"]
+    assert len(script.warnings) == bool(error and failure)
+    with pytest.raises(ClientClosed):
+        await producer.send("t", b"too late")
+
+
+@staged
+async def test_a_block_delivers_its_buffer_if_an_override_of_close_is_cancelled(script):
+    await script.fill("t", 0)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(5), Audited(PLAIN_ADDRESS, clock=script.loop) as producer:
+            await buffer_in_an_outage(script, producer)
+            restarting = asyncio.create_task(restart_after(script, 40))
+    assert (restarting.done(), producer.delivered_count) == (True, 3)
+
+
 # ---- real threads and signals
 
 
@@ -218,13 +251,48 @@ def test_a_blocking_close_raises_at_the_callers_own_limit(ottla_broker, kind):
             producer.close(timeout_ms=50)
 
 
-def test_a_blocking_block_that_ctrl_c_has_ended_counts_as_cancelled(ottla_broker, monkeypatch):
-    monkeypatch.setattr("ottla.client.producer.closing.STALL_SECONDS", 0.05)
+def last_record_in_close(kind, failure=None):
+    class Audited(kind):
+        def close(self):
+            self.enqueue("t", b"last")
+            if failure is not None:
+                raise failure
+            super().close()
+
+    return Audited
+
+
+@pytest.mark.parametrize("error", [None, LookupError, KeyboardInterrupt])
+@pytest.mark.parametrize("failure", [None, ValueError("in close")])
+@pytest.mark.parametrize("kind", [sync.Producer, sync.LazyProducer])
+def test_a_blocking_block_calls_an_override_of_close_and_delivers_even_if_that_fails(
+    ottla_broker, caplog, kind, failure, error
+):
+    expected = error or (failure and ValueError)
+    settings = ProducerSettings(linger_ms=50_000)
+    with (
+        pytest.raises(expected) if expected else nullcontext(),
+        last_record_in_close(kind, failure)(ottla_broker.address, settings=settings) as producer,
+    ):
+        producer.enqueue("t", b"first")
+        if error is not None:
+            raise error
+    assert [record.value for record in ottla_broker.records("t")] == [b"first", b"last"]
+    assert ("in close" in caplog.text) == bool(error and failure)
+
+
+@pytest.mark.parametrize("kind", [sync.Producer, sync.LazyProducer])
+def test_a_blocking_blocks_own_exception_wins_over_a_failed_delivery(ottla_broker, caplog, kind):
+    class Hasty(kind):
+        def close(self):
+            super().close(timeout_ms=50)
+
     ottla_broker.faults.delay("Produce", 1000)
-    with pytest.raises(KeyboardInterrupt) as raised, sync.Producer(ottla_broker.address) as producer:
+    with pytest.raises(KeyboardInterrupt) as raised, Hasty(ottla_broker.address) as producer:
         producer.enqueue("t", b"buffered")
         raise KeyboardInterrupt
     assert raised.value.__notes__ == ["the producer closed with 1 undelivered records"]
+    assert "not all records were delivered: the producer was closed after waiting 50 ms" in caplog.text
 
 
 def test_a_blocking_close_goes_on_after_ctrl_c_during_its_first_lookup(ottla_broker, monkeypatch):
@@ -247,8 +315,7 @@ INTERRUPTED = """
 import asyncio, signal, sys
 from ottla.client import Producer
 from ottla.client.network import wait_notice
-from ottla.client.producer import closing
-wait_notice.NOTICE_SECONDS, closing.STALL_SECONDS = 0.1, 1000
+wait_notice.NOTICE_SECONDS = 0.1
 
 async def main():
     async with Producer(sys.argv[1]) as producer:

@@ -4,7 +4,6 @@ import asyncio
 
 from ottla.client import Producer, ProducerSettings
 from ottla.client.errors import CommitOutcomeUnknown, DeliveryExpired
-from ottla.client.producer.closing import STALL_SECONDS
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidProducerIdMapping,
@@ -98,8 +97,6 @@ class Closer(Writer):
     def __init__(self, stage, name):
         super().__init__(stage, name)
         self.deliveries = []
-        self.progressed_at = None
-        """When the program was first cancelled, or when a record was delivered after that."""
 
     async def main(self):
         async with new_producer(self) as producer:
@@ -119,13 +116,8 @@ class Closer(Writer):
     async def fill_buffer(self, producer):
         for _, _, delivery in await self.send_some(producer):
             self.deliveries.append(delivery)
-            delivery.add_done_callback(self._note_delivery)
         if not self.stage.is_wild:
             await self.burst(producer)
-
-    def _note_delivery(self, delivery):
-        if self.progressed_at is not None and delivery._batch.error is None:
-            self.progressed_at = self.loop.now
 
     def _cancel_at_random(self):
         self._awaits_left = self.random.choice((-1, 0, 0, 1, 2))
@@ -139,19 +131,13 @@ class Closer(Writer):
         for task in self.tasks:
             task.cancel()
 
-    def cancel(self):
-        super().cancel()
-        if self.progressed_at is None:
-            self.progressed_at = self.loop.now
-
     def on_exit(self, error):
         super().on_exit(error)
-        require(all(delivery.is_done for delivery in self.deliveries), "unsettled record", self)
-        stalled_seconds = 0 if self.progressed_at is None else self.loop.now - self.progressed_at
-        require(stalled_seconds < STALL_SECONDS + 2, "slow exit", self, stalled_seconds)
-        errors = [delivery._batch.error for delivery in self.deliveries]
-        if any(isinstance(one, DeliveryExpired) and "was closed" in str(one) for one in errors):
-            require(stalled_seconds > STALL_SECONDS - 0.1, "discarded buffer", self, stalled_seconds)
+        for delivery in self.deliveries:
+            require(delivery.is_done, "unsettled record", self)
+            failure = delivery._batch.error
+            is_discarded = isinstance(failure, DeliveryExpired) and "closed before delivery" in str(failure)
+            require(not is_discarded, "discarded buffer", self, failure)
 
 
 class TransactionalWriter(Writer):

@@ -3,7 +3,7 @@
 import asyncio
 import math
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
@@ -47,12 +47,11 @@ class WaitNotice:
         """Like `after`, but never silent on a terminal, where the program may have caught Ctrl-C and then ended."""
         return self if os.isatty(2) else self.after(error)
 
+    def in_close(self, error: BaseException | None) -> AbstractContextManager[None]:
+        """Like `in_cleanup`, but silent if no exception has led to the close."""
+        return nullcontext() if error is None else self.in_cleanup(error)
+
     def until_done(self, task: asyncio.Task[None]) -> None:
         """Begin a block that ends with `task`."""
         self.__enter__()
         task.add_done_callback(self.__exit__)
-
-    async def around[T](self, work: Callable[[], Awaitable[T]], error: BaseException | None) -> T:
-        """Await `work` in the block `after(error)`. For blocking calls, whose exception the loop cannot see."""
-        with self.after(error):
-            return await work()

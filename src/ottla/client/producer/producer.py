@@ -34,7 +34,7 @@ from ottla.client.network.wait_notice import WaitNotice
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import ProducerBatch
-from ottla.client.producer.closing import Closing
+from ottla.client.producer.closing import Closing, giving_way_to, report_loss
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
 from ottla.client.producer.failures import Failures, first_unreported
 from ottla.client.producer.idempotence import Sequencing
@@ -42,7 +42,6 @@ from ottla.client.producer.router import OutgoingRecord, RecordRouter, TopicQueu
 from ottla.client.producer.sender import LONG_HOLD_SECONDS, Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
 from ottla.client.runtime.at_exit import OpenProducer, exit_flush
-from ottla.client.runtime.foreign_errors import add_note
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer
@@ -123,8 +122,8 @@ class ProducerSettings:
 class Producer(Generic[SentKeyT, SentValueT]):
     """Sends records to any Kafka-compatible cluster. Tasks on one event loop may share it.
 
-    Leaving an `async with` block calls `close`, also after an exception. A block that was cancelled, or interrupted by
-    Ctrl-C, counts as a cancelled `close`.
+    Leaving an `async with` block calls `close`. If an exception or a cancellation has ended the block, it is raised
+    after the close, and an error of the close is only logged.
 
     Type checkers infer the types of keys and values from the serializers, as in `Producer[str, Order]`.
 
@@ -230,9 +229,9 @@ class Producer(Generic[SentKeyT, SentValueT]):
     async def close(self, timeout_ms: float | None = None) -> None:
         """Stop accepting records, deliver the buffer and disconnect. An open transaction is aborted with a warning.
 
-        A close that is cancelled goes on until each record is delivered or has failed, or until none has been delivered
-        for 8 s. It then logs any loss and raises the cancellation. So `asyncio.timeout` does not shorten a close; pass
-        `timeout_ms` instead, or call `abandon` to stop at once.
+        A close that is cancelled goes on until each record is delivered or has failed. It then logs any loss and raises
+        the cancellation. So `asyncio.timeout` does not shorten a close; pass `timeout_ms` instead, or call `abandon` to
+        stop at once.
 
         Args:
             timeout_ms: How long to wait at most. By default, each record is retried for its `delivery_timeout_ms`.
@@ -241,17 +240,12 @@ class Producer(Generic[SentKeyT, SentValueT]):
             DeliveryExpired: `timeout_ms` has passed. The remaining records may or may not be stored.
             KafkaError: As for `flush`. After either error, the producer is closed.
         """
-        await self._close(poll_timeout_ms(timeout_ms), block_error=None)
-
-    async def _close(self, limit_ms: int | None, block_error: BaseException | None) -> None:
-        """`block_error` is the exception that has ended the producer's block, which no `KafkaError` may replace."""
+        limit_ms = poll_timeout_ms(timeout_ms)
         self._cluster.check_loop()
         failed_before = self.failed_count
-        is_cancelled = isinstance(block_error, asyncio.CancelledError | KeyboardInterrupt)
-        notice = self._wait_notice
-        closing = Closing(self._cluster.progress, notice, is_cancelled=is_cancelled)
+        closing = Closing(self._wait_notice)
         try:
-            with notice.after(sys.exception()) if block_error is None else notice.in_cleanup(block_error):
+            with self._wait_notice.in_close(sys.exception()):
                 await closing.wait_for(self._deliver_or_abort, None if limit_ms is None else limit_ms / 1000)
         except KeyboardInterrupt:
             await self.abandon()
@@ -264,15 +258,10 @@ class Producer(Generic[SentKeyT, SentValueT]):
         if closing.has_timed_out:
             self._failures.take_error()  # `abandon` has logged these, and the end of a block must not raise them again
             failure = DeliveryExpired(f"the producer was closed after waiting {limit_ms} ms for {awaited}")
-        ending = closing.cancellation or block_error
-        if ending is not None:
-            if failure is not None:
-                _log.warning("not all records were delivered: %s", failure)
-            if self.failed_count > failed_before:
-                add_note(ending, f"the producer closed with {self.failed_count - failed_before} undelivered records")
         if closing.cancellation is not None:
+            report_loss(closing.cancellation, failure, self.failed_count - failed_before)
             raise closing.cancellation
-        if failure is not None and block_error is None:
+        if failure is not None:
             raise failure
 
     async def _deliver_or_abort(self) -> None:
@@ -313,7 +302,14 @@ class Producer(Generic[SentKeyT, SentValueT]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await self._close(None, block_error=error)
+        with self._wait_notice.in_close(error), giving_way_to(error, self):
+            try:
+                await self.close()
+            except (Exception, asyncio.CancelledError) as failure:
+                # A subclass's `close` may have ended before it called ours, and the buffer must still be delivered.
+                with giving_way_to(failure, self):
+                    await Producer.close(self)
+                raise
 
     def __del__(self) -> None:
         if (at_exit := getattr(self, "_at_exit", None)) is not None:  # unless the constructor has raised

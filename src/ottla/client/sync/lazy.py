@@ -12,7 +12,6 @@ import os
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial, wraps
-from types import TracebackType
 from typing import Any, Final
 
 from ottla.client.arguments.validation import checked_arguments
@@ -147,16 +146,12 @@ class LazyProducer(Producer[SentKeyT, SentValueT]):
         if (producer := self._detached()) is not None:
             producer.close(timeout_ms)
 
+    _own_close = close
+
     def abandon(self) -> None:
         """Close this process's producer without a flush, if it has one."""
         if (producer := self._detached()) is not None:
             producer.abandon()
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        if (producer := self._detached()) is not None:
-            producer.__exit__(kind, error, traceback)
 
 
 def _connecting(name: str) -> Callable[..., Any]:

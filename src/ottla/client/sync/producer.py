@@ -5,7 +5,7 @@ import operator
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Generic
@@ -17,6 +17,7 @@ from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
+from ottla.client.producer.closing import giving_way_to
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written, discard_acknowledged
 from ottla.client.producer.producer import ProducerSettings
 from ottla.client.producer.queueing import QueueingProducer
@@ -358,30 +359,27 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
 
     def flush(self) -> None:
         """Send all buffered records now and wait for their results. See `ottla.client.Producer.flush`."""
-        self._loop.run(self._with_notice(self._target.flush))
+        notice = async_producer.wait_notice(self._target).after(sys.exception())
+        self._loop.run(_inside(notice, self._target.flush))
 
     def close(self, timeout_ms: float | None = None) -> None:
         """Blocking form of `ottla.client.Producer.close`.
 
-        Ctrl-C raises `KeyboardInterrupt` at once. The close then counts as cancelled and goes on in the background, and
-        the process waits for it at its exit. A second Ctrl-C discards the buffer.
+        Ctrl-C raises `KeyboardInterrupt` at once, and the close goes on in the background. If the process then exits,
+        it waits as for a producer that is still open. A second Ctrl-C discards the buffer.
         """
-        self._wait_for_close(partial(self._target.close, timeout_ms))
-
-    def _wait_for_close(self, close: Callable[[], Awaitable[None]]) -> None:
         if not self._loop.is_alive:
             return
-        was_interrupted = isinstance(sys.exception(), KeyboardInterrupt)
+        handled = sys.exception()
+        notice = async_producer.wait_notice(self._target).in_close(handled)
         try:
-            self._loop.run(self._with_notice(close))
+            self._loop.run(_inside(notice, partial(self._target.close, timeout_ms)))
         except KeyboardInterrupt:
-            if was_interrupted:  # or the exit would begin the wait that the user has just ended
+            if isinstance(handled, KeyboardInterrupt):  # or the exit would begin the wait that the user has just ended
                 self.abandon()
             raise
 
-    def _with_notice(self, work: Callable[[], Awaitable[None]]) -> Coroutine[Any, Any, None]:
-        """Make a call explain a long wait if this thread is handling Ctrl-C, as in a `finally` block."""
-        return async_producer.wait_notice(self._target).around(work, sys.exception())
+    _own_close = close
 
     def abandon(self) -> None:
         """Blocking form of `ottla.client.Producer.abandon`."""
@@ -395,7 +393,20 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._wait_for_close(partial(self._target.__aexit__, kind, error, traceback))
+        with giving_way_to(error, self):
+            try:
+                self.close()
+            except Exception as failure:
+                # A subclass's `close` may have failed before it called ours, and the buffer must still be delivered.
+                with giving_way_to(failure, self):
+                    self._own_close()
+                raise
+
+
+async def _inside(notice: AbstractContextManager[None], work: Callable[[], Awaitable[None]]) -> None:
+    """The calling thread chooses the notice, because the loop cannot see which exception that thread is handling."""
+    with notice:
+        await work()
 
 
 def _choose(partitioner: Partitioner, topic: str, key: bytes | None, value: bytes | None, count: int) -> int:
