@@ -10,7 +10,7 @@ def broker(ottla_broker):
 
 def test_a_rejected_charge_is_retried(broker):
     fault = broker.faults.error("Produce", "NOT_ENOUGH_REPLICAS", topic="charges", times=2)
-    charge(broker.client_config(), "ann", 350)
+    charge(broker.client_config(), "ann", 350, idempotent=True)
     assert [record.value for record in broker.records("charges")] == [b"350"]
     assert fault.hits == 2
 

@@ -6,7 +6,7 @@ LIMIT_CENTS = 10_000
 
 
 def create_service(address):
-    service = KafkaBroker(address)
+    service = KafkaBroker(address, enable_idempotence=True)  # or a retry could raise an alert twice
     alerts = service.publisher("alerts")
 
     @service.subscriber("charges", group_id="alerts", auto_offset_reset="earliest")
