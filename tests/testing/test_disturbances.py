@@ -1,9 +1,11 @@
 """What the disturbances do, whom they spare, and how pytest and `ottla run` choose and report them."""
 
+import asyncio
 import sys
+from contextlib import closing
 
 import pytest
-from confluent_kafka import KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from ottla.cli.registry import run_command
 from ottla.client import sync
@@ -20,15 +22,16 @@ from ottla.testing.disturbance_names import NONE_HAPPENED, parse_disturbances
 from tests.support import streams
 from tests.support.batches import batch
 from tests.support.pages import ROOT, left_to
-from tests.support.wire import produce_request
+from tests.support.share import ACCEPT, REJECT, RELEASE, RENEW, Queue, first_error
+from tests.support.wire import broker_at, produce_request
 
 pytestmark = pytest.mark.ottla(disturb="all")
 LOST = NotEnoughReplicasAfterAppend.code
 
 
-def send(wire, batches, topic="t", **options):
+def send(wire, batches, topic="t", client_id="test"):
     """Write one batch to each of the first partitions, and return their error codes."""
-    (result,) = wire.request(produce_request({topic: dict(enumerate(batches))}, **options), 9).responses
+    (result,) = wire.request(produce_request({topic: dict(enumerate(batches))}), 9, client_id).responses
     return [partition.error_code for partition in result.partition_responses]
 
 
@@ -62,7 +65,23 @@ def test_each_partition_stores_its_first_batch_without_a_producer_id_and_loses_t
     assert send(wire, [batch(b"plain"), batch(b"idempotent", producer=(7, 0, 0))]) == [LOST, 0]
     assert send(wire, [batch(b"plain"), batch(b"late")]) == [0, LOST]
     assert values(ottla_broker) == [b"of the fixture", b"plain", b"plain", b"idempotent", b"late"]
-    assert "Disturbances:\n  lost-ack in topic 't'\n    The broker stored" in ottla_broker.report()
+    assert "lost-ack in topic 't'\n    The broker stored a batch, but answered NOT_ENOUGH" in ottla_broker.report()
+
+
+def test_with_acks_1_each_client_id_stores_its_first_batch_and_loses_the_connection(ottla_broker, connect):
+    def write(client_id, partition):
+        """Return the error code, or None if the connection was closed instead."""
+        request = produce_request({"t": {partition: batch(client_id.encode())}}, acks=1)
+        response = connect().request(request, 9, client_id)
+        return response and response.responses[0].partition_responses[0].error_code
+
+    ottla_broker.create_topic("t", 2)
+    assert [write("a", 0), write("a", 0), write("a", 1), write("b", 1)] == [None, 0, 0, None]
+    assert values(ottla_broker) == [b"a", b"a", b"a", b"b"]
+    report = ottla_broker.report()
+    assert "  client 'a': lost-ack in topic 't'\n  client 'b': lost-ack in topic 't'\n" in report
+    assert "The client may log a lost connection" in report
+    assert "NOT_ENOUGH_REPLICAS" not in report
 
 
 def test_a_batch_that_is_refused_or_gets_no_response_uses_no_disturbance_up(ottla_broker, connect):
@@ -126,6 +145,16 @@ def test_the_first_commit_of_a_group_removes_its_member(ottla_broker, new_consum
     assert "t-0, offsets 0..1: started at 0, fetched up to 1, last commit 1" in report
 
 
+def test_records_whose_commit_is_lost_at_the_close_go_to_the_next_consumer(ottla_broker):
+    ottla_broker.produce("t", "x")
+    settings = ottla_broker.client_config() | {"group.id": "g", "auto.offset.reset": "earliest"}
+    for lag in (1, 0):
+        with closing(Consumer(settings | {"auto.commit.interval.ms": 600_000})) as consumer:
+            consumer.subscribe(["t"])
+            assert consumer.poll(30).offset() == 0
+        assert sum(ottla_broker.lag("g").values()) == lag
+
+
 def test_a_commit_in_a_transaction_is_lost_too(ottla_broker, new_consumer, new_producer):
     ottla_broker.produce("t", "x")
     consumer, producer = new_consumer(), new_producer({"transactional.id": "s"})
@@ -176,6 +205,111 @@ def test_a_member_of_a_streams_group_is_removed_too(ottla_broker, connect):
     response = wire.request(OffsetCommitRequest(**identity, generation_id_or_member_epoch=epoch, topics=[topic]), 9)
     assert response.topics[0].partitions[0].error_code == UnknownMemberId.code
     assert "'g': Empty, clients [], lag 1" in ottla_broker.report()
+
+
+# ---- lost-commit in a queue
+
+ONLY_COMMITS = pytest.mark.ottla(disturb="lost-commit")  # `Queue.add` has no producer id
+REFUSED = "INVALID_RECORD_STATE"
+
+
+async def worker_with_jobs(peer, count, name="q", settings=None):
+    """Return a worker that holds the first `count` jobs of a new queue."""
+    queue = await Queue.create(peer, settings, name=name)
+    await queue.add(count)
+    worker = await queue.worker()
+    assert await worker.fetch(max_wait_ms=30_000) == [(0, count - 1, 1)]
+    return worker
+
+
+def on_the_wire(broker, scenario):
+    async def run():
+        async with broker_at(broker.address) as peer:
+            await scenario(peer)
+
+    asyncio.run(run())
+
+
+@ONLY_COMMITS
+@pytest.mark.parametrize("api", ["SHARE_ACKNOWLEDGE", "SHARE_FETCH"])
+def test_each_queue_refuses_its_first_acceptance_and_releases_the_jobs_that_it_names(ottla_broker, api):
+    async def scenario(peer):
+        for name in ("q", "r"):
+            worker = await worker_with_jobs(peer, 4, name)
+            rows = await worker.send(api, [(0, 0, ACCEPT), (2, 3, REJECT, RENEW)], max_bytes=0)
+            assert first_error(rows) == REFUSED
+            assert await worker.fetch(max_wait_ms=30_000) == [(0, 0, 2), (2, 3, 2)]
+            assert await worker.ack((0, 3, ACCEPT)) is None  # job 1 is still in its first delivery
+            await worker.queue.finished()
+        assert "lost-commit in group 'q', group 'r'\n    The broker released a job's lock" in ottla_broker.report()
+
+    on_the_wire(ottla_broker, scenario)
+
+
+@ONLY_COMMITS
+def test_only_a_valid_acceptance_of_a_first_delivery_uses_the_disturbance_up(ottla_broker):
+    async def scenario(peer):
+        worker = await worker_with_jobs(peer, 3)
+        stranger = await worker.queue.worker("b")
+        assert await stranger.fetch() == []
+        assert await stranger.ack((2, 2, ACCEPT)) == REFUSED
+        assert await worker.ack((2, 2, ACCEPT), share_session_epoch=99) == "INVALID_SHARE_SESSION_EPOCH"
+        assert await worker.ack((0, 2, RELEASE, REJECT, RENEW)) is None
+        assert await worker.fetch(max_wait_ms=30_000) == [(0, 0, 2)]
+        assert await worker.ack((0, 0, ACCEPT)) is None
+        assert "Disturbances: none" in ottla_broker.report()
+        assert await worker.close((2, 2, ACCEPT)) == REFUSED
+        assert await stranger.fetch(max_wait_ms=30_000) == [(2, 2, 2)]
+
+    on_the_wire(ottla_broker, scenario)
+
+
+@ONLY_COMMITS
+def test_an_acceptance_is_spared_if_its_refusal_would_give_another_job_up(ottla_broker):
+    async def scenario(peer):
+        worker = await worker_with_jobs(peer, 3, settings={"share.delivery.count.limit": 2})
+        await worker.ack((0, 0, RELEASE))
+        assert await worker.fetch(max_wait_ms=30_000) == [(0, 0, 2)]
+        assert await worker.ack((0, 1, ACCEPT)) is None
+        assert await worker.ack((2, 2, ACCEPT)) == REFUSED
+
+    on_the_wire(ottla_broker, scenario)
+
+
+@pytest.mark.ottla(disturb="lost-ack")
+def test_lost_ack_alone_spares_a_queue(ottla_broker):
+    ottla_broker.produce("t", "x")
+    with sync.ShareConsumer(ottla_broker.address, group="g") as consumer:
+        consumer.subscribe("t")
+        consumer.accept(consumer.next_record())
+    assert "Disturbances: none" in ottla_broker.report()
+
+
+# ---- the report
+
+
+def test_the_report_begins_with_a_few_topics_of_a_few_client_ids(ottla_broker, connect):
+    def write(client_id, topic):
+        ottla_broker.create_topic(topic)
+        assert send(wire, [batch(b"x")], topic, client_id) == [LOST]
+
+    wire = connect()
+    for topic in "abcde":
+        write("app", topic)
+    for number in range(11):
+        write(f"helper-{number}", f"t{number}")
+    ottla_broker.advance(1)
+    lines = ottla_broker.report().splitlines()
+    assert lines[:3] == [
+        "Disturbances:",
+        "  client 'app': lost-ack in topic 'a', topic 'b', topic 'c' and 2 more",
+        "  client 'helper-0': lost-ack in topic 't0'",
+    ]
+    assert lines[11:13] == [
+        "  and 2 more client id(s)",
+        "    The broker stored a batch, but answered NOT_ENOUGH_REPLICAS_AFTER_APPEND.",
+    ]
+    assert lines[13].startswith("    A correct application")
 
 
 # ---- pytest
@@ -252,6 +386,12 @@ def test_the_example_passes_until_it_is_disturbed_and_again_once_it_is_mended(ru
     assert "\n1 passed" in run_pytest(mended, option)
 
 
+@pytest.mark.slow
+def test_the_examples_pass_with_all_disturbances(run_pytest):
+    output = run_pytest("", "-pasyncio", "-panyio", "--ottla-disturb=all", str(ROOT / "examples"))
+    assert "\n8 passed" in output and "disturbances happened" in output, output
+
+
 # ---- ottla run
 
 PLAIN_WRITE = """
@@ -268,6 +408,13 @@ producer.flush(60)
 def test_run_says_what_has_happened_even_if_its_command_succeeds(capfd, choice, expected):
     assert run_command(["run", "--disturb", choice, "-t", "t", sys.executable, "-c", PLAIN_WRITE]) == 0
     assert expected in capfd.readouterr().err
+
+
+@pytest.mark.slow
+def test_run_prints_the_disturbances_before_the_brokers_state(capfd):
+    assert run_command(["run", "--disturb", "all", "-t", "t", sys.executable, "-c", f"{PLAIN_WRITE}exit(3)"]) == 3
+    printed = capfd.readouterr().err
+    assert printed.index("  client 'rdkafka': lost-ack in topic 't'") < printed.index("This is what the broker saw")
 
 
 def test_run_refuses_a_mistyped_name(capfd):

@@ -122,10 +122,10 @@ def run(
         for warning in location.warnings:
             warn(warning)
         code = wrapped.run(command, _environment(location, variables, Path(directory)) | exported)
-        if code != 0:
-            _print_report(broker.describe_clients())
         if disturbances:
             _print_disturbances(broker.describe_disturbances())
+        if code != 0:
+            _print_report(broker.describe_clients())
     wrapped.die_if_interrupted()
     raise click.exceptions.Exit(code)
 
@@ -137,9 +137,9 @@ def _print_report(lines: Sequence[str]) -> None:
         say(line)
 
 
-def _print_disturbances(lines: Sequence[str]) -> None:
-    say_error("these disturbances happened:" if lines else NONE_HAPPENED)
-    for line in lines:
+def _print_disturbances(descriptions: Sequence[str]) -> None:
+    say_error("these disturbances happened:" if descriptions else NONE_HAPPENED)
+    for line in "\n".join(descriptions).splitlines():
         say(f"  {line}")
 
 

@@ -30,9 +30,9 @@ def format_report(host: BrokerHost, faults: Iterable[Fault]) -> str:
     }
     if host.topology.stopped:
         state["Stopped nodes"] = [str(node_id) for node_id in sorted(host.topology.stopped)]
-    lines = [f"Clock: advanced by {host.clock.offset_seconds:g} s"] if host.clock.offset_seconds else []
-    if host.disturbances.armed:
-        lines += _format_sections({"Disturbances": host.disturbances.describe()})
+    lines = list(_format_sections({"Disturbances": host.disturbances.describe()})) if host.disturbances.armed else []
+    if host.clock.offset_seconds:
+        lines.append(f"Clock: advanced by {host.clock.offset_seconds:g} s")
     lines += _format_sections(state)
     lines += _describe_errors(host.error_log) or ["Last error responses: none"]
     if warnings := list(host.warning_log.lines):

@@ -7,6 +7,7 @@ from contextlib import closing
 import confluent_kafka
 import pytest
 
+from ottla.testing import EmbeddedBroker
 from tests.client.share_conformance import Jobs, ShareConsumerConformance
 from tests.interop.brokers import ROOT, KafkaBroker, OttlaBroker
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
@@ -62,6 +63,15 @@ def test_the_console_share_consumer(ottla):
     lines = output_of(*java(OUR_CLASS_PATH, "org.apache.kafka.tools.consumer.ConsoleShareConsumer", *flags.split()))
     assert sorted(map(int, lines)) == list(range(3000))
     assert not any(jobs.lag())
+
+
+def test_java_gets_a_job_again_whose_acceptance_a_disturbance_has_refused():
+    with EmbeddedBroker(disturb="lost-commit") as broker:
+        Jobs(broker.address, "q", ["job"])
+        flags = f"--bootstrap-server {broker.address} --topic q --group q --max-messages 2"
+        command = java(OUR_CLASS_PATH, "org.apache.kafka.tools.consumer.ConsoleShareConsumer", *flags.split())
+        assert output_of(*command).count("job") == 2
+        broker.wait_for_zero_lag("q")
 
 
 def test_the_share_group_tool_prints_the_same(ottla, kafka, tmp_path):

@@ -71,6 +71,8 @@ class ShareManager:
         self.settings = LiveGroupSettings(broker.image, broker.metadata.settings)
         self.given_up = GivenUp(broker.timers, broker.clock)
         self.excerpts = Excerpts()
+        self.before_acknowledge: Callable[[ShareSession, SharePartition, Sequence[Acknowledgement]], None] | None = None
+        """Set only by a test broker, which ends locks here to have an acknowledgement refused."""
         self._groups: dict[str, _Group] = {}
         self._by_connection: dict[object, dict[ShareSession, None]] = {}  # dicts as ordered sets
         self._by_partition: dict[Partition, dict[SharePartition, Callable[[], None]]] = {}
@@ -146,6 +148,8 @@ class ShareManager:
         share = self._find(session, partition)
         if share is None:
             raise UnknownTopicOrPartition("the group has not fetched from this partition")
+        if self.before_acknowledge is not None:
+            self.before_acknowledge(session, share, batches)
         return share.acknowledge(session.member_id, batches, session.rules)
 
     def on_advance(self, partition: Partition) -> None:

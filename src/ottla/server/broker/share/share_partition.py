@@ -35,7 +35,7 @@ from ottla.server.broker.share.given_up import GivenUp
 from ottla.server.broker.share.log_reader import LogReader, ShareChunk
 from ottla.server.broker.share.settings import GroupRules, Rules
 from ottla.server.broker.share.state_writer import Outcome, StateWriter
-from ottla.server.broker.share.window import Acknowledgement, Window
+from ottla.server.broker.share.window import Acknowledgement, OffsetSpan, Window
 from ottla.server.broker.view import BrokerView
 from ottla.server.storage_interface import Pending, Ticket
 
@@ -227,6 +227,10 @@ class SharePartition:
             return whole
         excerpt = self._excerpts.extract(self, whole, first_offset, last_offset)
         return min(whole, excerpt, key=len)  # an excerpt is not compressed
+
+    def check(self, member_id: str, batches: Sequence[Acknowledgement], rules: Rules) -> list[tuple[OffsetSpan, int]]:
+        """Return what `acknowledge` would apply. Raises as `Window.check`."""
+        return self._window.check(member_id, batches, rules)
 
     def acknowledge(self, member_id: str, batches: Sequence[Acknowledgement], rules: Rules) -> Outcome:
         """Apply acknowledgements and start storing them. Raises as `Window.acknowledge`."""

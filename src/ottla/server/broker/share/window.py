@@ -125,7 +125,16 @@ class Window:
         return acquired
 
     def acknowledge(self, owner: str, batches: Sequence[Acknowledgement], rules: Rules, now: float) -> None:
-        """Apply all of the ordered batches or none. Offsets below the start are ignored, as in Kafka.
+        """Apply all of the ordered batches or none. Raises as `check`."""
+        for span, kind in self.check(owner, batches, rules):
+            if kind == AcknowledgeType.RENEW:
+                span.expires_at = now + rules.lock_ms / 1000
+            else:
+                self._unlock(span, kind, rules)
+        self._advance()
+
+    def check(self, owner: str, batches: Sequence[Acknowledgement], rules: Rules) -> list[tuple[OffsetSpan, int]]:
+        """Return the acknowledged spans, each with its type. Offsets below the start are ignored, as in Kafka.
 
         Raises:
             InvalidRecordState: The member does not hold a record, or may not renew it.
@@ -141,12 +150,7 @@ class Window:
             if decided and batch.first_offset < decided[-1][0].stop:
                 raise InvalidRecordState(f"offset {batch.first_offset} is acknowledged twice")
             decided += self._held_spans(owner, batch, rules)
-        for span, kind in decided:
-            if kind == AcknowledgeType.RENEW:
-                span.expires_at = now + rules.lock_ms / 1000
-            else:
-                self._unlock(span, kind, rules)
-        self._advance()
+        return decided
 
     def _held_spans(self, owner: str, batch: Acknowledgement, rules: Rules) -> Iterator[tuple[OffsetSpan, int]]:
         for start, stop, kind in batch.pieces():
