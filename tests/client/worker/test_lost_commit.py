@@ -1,8 +1,10 @@
-"""A read with `until_end` joins its group again and finishes, if the group removes it at its commit."""
+"""A read with `until_end` repeats its work and finishes, if the broker refuses its commit or its acceptance."""
+
+import asyncio
 
 import pytest
 
-from ottla.client import GroupSettings, NewRecord, ProducerSettings, sync
+from ottla.client import DeadLetters, GroupSettings, NewRecord, ProducerSettings, ShareConsumer, sync
 from ottla.client.consumer.poller import LAST_COMMIT_ATTEMPTS
 from ottla.errors import UnknownMemberId
 from tests.support.pages import ROOT, blocks
@@ -60,6 +62,33 @@ def test_a_group_that_refuses_every_commit_ends_the_read_with_its_error(ottla_br
     with member(ottla_broker, "consumer") as consumer, pytest.raises(UnknownMemberId):
         consumer.process(handled.append, until_end=True)
     assert 2 < len(handled) <= 2 * LAST_COMMIT_ATTEMPTS
+
+
+@pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.ottla(brokers=3))])
+def test_a_queues_worker_runs_a_job_again_whose_acceptance_is_refused(ottla_broker, nodes):
+    ottla_broker.create_topic("t", nodes)
+    for partition in range(nodes):
+        ottla_broker.produce("t", "job", partition=partition)
+    deliveries = []
+    with sync.ShareConsumer(ottla_broker.address, group="g") as consumer:
+        consumer.subscribe("t")
+        consumer.process(lambda job: deliveries.append(job.delivery_count), until_end=True)
+    assert (sorted(deliveries), lag(ottla_broker)) == ([1] * nodes + [2], 0)
+
+
+def test_a_bad_job_whose_acceptance_is_refused_gets_only_one_letter(ottla_broker):
+    async def refuse(job):
+        raise LookupError
+
+    async def work():
+        async with ShareConsumer(ottla_broker.address, group="g") as consumer:
+            await consumer.subscribe("t")
+            await consumer.process(refuse, on_error=DeadLetters("dead", bad=LookupError), until_end=True)
+
+    ottla_broker.produce("t", "job")
+    asyncio.run(work())
+    assert "lost-commit in group 'g'" in ottla_broker.report()
+    assert (len(ottla_broker.records("dead")), lag(ottla_broker)) == (1, 0)
 
 
 @pytest.mark.slow

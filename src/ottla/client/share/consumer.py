@@ -189,9 +189,9 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         handlers take at once. If they take more than 100, the limit is twice their number.
 
         A job whose lock is lost is logged, and is delivered again. Its handler goes on. If that handler finishes
-        the job, this worker accepts the new delivery without running it. A handler that has got `LockLost` from a call
-        such as `renew` does not count as finished. A stop accepts the running jobs once they have finished, and
-        releases the waiting ones.
+        the job, this worker accepts the new delivery without running it. But the job runs again if its handler has got
+        `LockLost` from a call such as `renew`, or if the broker refuses its acceptance with `INVALID_RECORD_STATE`.
+        A stop accepts the running jobs once they have finished, and releases the waiting ones.
 
         The broker gives a job up after its last delivery. The worker therefore stores such a job as a dead letter
         before it calls the handler, and adds a receipt if the job succeeds. So every job either finishes or is in the

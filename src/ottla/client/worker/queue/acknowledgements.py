@@ -5,7 +5,7 @@ second dead letter if the group has a topic for those.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final
 
 from ottla.client.runtime.logs import client_logger
@@ -18,8 +18,8 @@ _log = client_logger(__name__)
 
 STOP_SECONDS: Final = 15.0
 """The wait for the last confirmations, which is that of `Consumer.process` for its last commit."""
-type OnFailure = Callable[[Collection[RecordLock]], None]
-"""Gets the locks whose acknowledgement has failed."""
+type OnFailure = Callable[[Mapping[RecordLock, KafkaError]], None]
+"""Gets the locks whose acknowledgement has failed, each with its error."""
 
 
 class Acknowledgements:

@@ -18,7 +18,7 @@ this worker a delivery. So the worker acquires no more jobs until the suspect's 
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final, cast
 
 from ottla.client.consumer.deserializing import Deserializers, Preparations
@@ -35,7 +35,7 @@ from ottla.client.worker.queue.unconfirmed import UnconfirmedJobs
 from ottla.client.worker.queue.watch import QueueWatch
 from ottla.client.worker.registry_wait import RegistryWait
 from ottla.client.worker.worker import Worker
-from ottla.errors import KafkaError
+from ottla.errors import InvalidRecordState, KafkaError
 from ottla.model import NO_LEADER_EPOCH, AcknowledgeType, TopicPartition
 
 WAITING_JOBS: Final = 100
@@ -283,12 +283,17 @@ class QueueSource:
                 if endings[lock] is not Ending.UNFINISHED:
                     self._unconfirmed.add(lock, endings[lock])
 
+        def on_failure(errors: Mapping[RecordLock, KafkaError]) -> None:
+            refused = {lock for lock, error in errors.items() if isinstance(error, InvalidRecordState)}
+            # `unconfirmed.py` explains why a refused success is forgotten. A skipped job must not get a second letter.
+            expect_again([lock for lock in errors if lock not in refused or endings[lock] is Ending.SKIPPED])
+
         held: list[RecordLock] = []
         lost: list[RecordLock] = []
         for lock in endings:
             if lock.acknowledged_as is None:  # a handler may acknowledge its job itself
                 (held if self._locks.is_held(lock) else lost).append(lock)
-        self._acknowledgements.send(AcknowledgeType.ACCEPT, held, on_failure=expect_again)
+        self._acknowledgements.send(AcknowledgeType.ACCEPT, held, on_failure)
         if lost:
             self._report_lost(lost)
             expect_again(lost)

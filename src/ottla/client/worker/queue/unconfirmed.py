@@ -2,6 +2,10 @@
 
 A broker's restart ends all locks. A long job goes on meanwhile, and the broker delivers it again, often to the same
 worker. That worker knows that the job is finished, and accepts the second delivery without running the handler.
+
+A job that has succeeded is not remembered if the broker refuses its acceptance with INVALID_RECORD_STATE. That is rare
+in production, since the worker sends no acceptance for a lock that it knows to be lost. But a test broker's
+`lost-commit` gives this answer to find handlers that are not safe to repeat, and remembering the job would hide them.
 """
 
 import asyncio
