@@ -93,7 +93,7 @@ def main() -> None:
     arguments, sheet = parser.parse_args(), Sheet("Opening")
     with (
         tempfile.TemporaryDirectory(prefix="bench-view-") as scratch,
-        started(Path(scratch), f"num.partitions={PARTITIONS}") as broker,
+        started(Path(scratch), f"num.partitions={PARTITIONS}", "log.retention.ms=-1") as broker,
         ProcessPoolExecutor(1, max_tasks_per_child=1) as processes,
     ):
         with sync.Producer(broker.address) as producer:

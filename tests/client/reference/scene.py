@@ -99,7 +99,7 @@ class Scene(AsyncExitStack):
     async def __aenter__(self):
         self.admin = await self.enter_async_context(client.Admin(self.address))
         self.producer = await self.new_producer()
-        await self.admin.create_topic(self.name, partitions=2)
+        await self.admin.create_topic(self.name, partitions=2, configs={"retention.ms": "-1"})
         return self
 
     async def new_producer(self, **settings):

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import ClusterSettings, FetchSettings, TopicPartition
 from ottla.client.errors import BlockedByTransaction, ClientClosed, UnreadableRecord
-from ottla.errors import UnknownTopicOrPartition
+from ottla.errors import InvalidConfig, UnknownTopicOrPartition
 from tests.support.polling import until
 
 pytestmark = pytest.mark.slow
@@ -228,6 +228,42 @@ async def test_a_view_starts_at_the_first_record_that_is_left(scene):
     await write(scene, ("deleted", "1"), ("kept", "2"))
     await scene.admin.delete_records({TopicPartition(scene.name, 0): 1})
     assert await view_of(scene) == {"kept": 2}
+
+
+async def test_a_trim_removes_its_keys_without_a_new_load(scene, caplog):
+    await write(scene, ("first", "1"), ("again", "1"), ("second", "2"), ("again", "2"))
+    await write(scene, ("other", "3"), partition=1)
+    view = await view_of(scene)
+    await scene.admin.delete_records({scene.first: 2})
+    await refresh(view)
+    assert view == {"second": 2, "again": 2, "other": 3}
+    await scene.admin.delete_records({scene.first: 3, scene.second: 1})
+    await until(lambda: view == {"again": 2})
+    assert "loads its topic again" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("configs", "expiry"),
+    [({}, "retention.ms=604800000"), ({"retention.ms": "-1", "retention.bytes": "100"}, "retention.bytes=100")],
+)
+async def test_a_topic_whose_records_expire_must_be_compacted(scene, configs, expiry):
+    topic, _ = await scene.topic("-expiring", **configs)
+    await until(lambda: view_is_empty(scene, topic, require_compaction=False), ignoring=UnknownTopicOrPartition)
+    with pytest.raises(InvalidConfig, match=rf"\({expiry}\).*topics alter {topic} .*require_compaction=False"):
+        await view_of(scene, topic)
+
+
+@pytest.mark.parametrize(
+    "configs",
+    [{"cleanup.policy": "compact"}, {"cleanup.policy": "delete,compact"}, {"retention.ms": str(2**63 - 1)}],
+)
+async def test_a_compacted_topic_and_one_without_a_limit_open(scene, configs):
+    topic, _ = await scene.topic("-lasting", **configs)
+    await until(lambda: view_is_empty(scene, topic), ignoring=UnknownTopicOrPartition)
+
+
+async def view_is_empty(scene, topic, **options):
+    return await view_of(scene, topic, **options) == {}
 
 
 async def test_a_closed_view_gives_no_old_values(scene):

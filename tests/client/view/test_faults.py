@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+import re
+import subprocess
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -28,6 +30,7 @@ from ottla.client.serializers import PreparedDeserializer
 from ottla.client.view import follower
 from ottla.errors import (
     CorruptMessage,
+    InvalidConfig,
     NetworkException,
     RequestTimedOut,
     TopicAuthorizationFailed,
@@ -35,12 +38,16 @@ from ottla.errors import (
 )
 from ottla.testing.clock import ManualClock
 from tests.client.worker.queues import with_acls
+from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.scripted import staged
 from tests.support.polling import wait_until
+from tests.support.process import OTTLA
 
 pytestmark = pytest.mark.slow
 
 TEXT = {"key_deserializer": bytes.decode, "value_deserializer": json.loads}
 QUICK = {"retry_backoff_max_ms": 50, "reconnect_backoff_max_ms": 50, "metadata_max_age_ms": 100}
+COMPACTED = {"cleanup.policy": "compact"}
 IMPATIENT = ClusterSettings(api_timeout_ms=300, **QUICK)
 
 
@@ -89,6 +96,11 @@ def background():
 
 def put(broker, key, value, partition=0):
     return broker.produce("t", value, key=key, partition=partition)
+
+
+def configure(broker, settings):
+    with sync.Admin(broker.address) as admin:
+        assert not any(admin.alter_configs({ConfigResource.topic("t"): settings}).values())
 
 
 def raises(error, read):
@@ -177,6 +189,42 @@ def test_closing_ends_a_waiting_refresh(ottla_broker, views, background):
     assert isinstance(refreshing.exception(), ClientClosed)
 
 
+# ---- records that go without a tombstone
+
+
+def test_keys_expire_with_their_records(ottla_broker, views, caplog):
+    put(ottla_broker, "expired", "1")
+    view = views.open()
+    ottla_broker.advance(8 * 86_400)
+    wait_until(lambda: view == {})
+    assert caplog.text == ""
+
+
+def test_a_refresh_sees_a_trim_that_no_fetch_has_shown_yet(ottla_broker, views):
+    put(ottla_broker, "trimmed", "1")
+    view = views.open()
+    ottla_broker.faults.delay("Fetch", 20)
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.delete_records({TopicPartition("t", 0): 1})
+    views.refresh(view)
+    assert view == {}
+
+
+def test_a_key_that_was_written_again_before_a_trim_is_never_missing(ottla_broker, views, monkeypatch, caplog):
+    monkeypatch.setattr(follower, "MAX_BATCH_RECORDS", 1)
+    put(ottla_broker, "a", "1")
+    gate = GatedJson()
+    view = views.open(value_deserializer=gate, cluster=IMPATIENT)
+    fault = cut_off(ottla_broker, caplog)
+    put(ottla_broker, "b", "2")
+    put(ottla_broker, "a", "0")
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.delete_records({TopicPartition("t", 0): 1})
+    fault.remove()
+    gate.is_reached.wait()
+    assert view == {"a": 1, "b": 2}
+
+
 # ---- loading again
 
 
@@ -212,30 +260,87 @@ def test_the_view_loads_again_if_its_position_has_expired(ottla_broker, views, c
     wait_until(lambda: view == {"kept": 2})
 
 
-@pytest.mark.parametrize("way", ["follows", "refreshes"])
-def test_the_view_loads_again_after_an_outage_in_which_a_tombstone_has_expired(ottla_broker, views, caplog, way):
+@pytest.mark.parametrize(
+    ("way", "retention_ms", "limit_seconds"),
+    [("follows", 86_400_000, 3600), ("refreshes", 86_400_000, 3600), ("follows", 0, 0), ("refreshes", 600_000, 600)],
+)
+def test_the_view_loads_again_after_an_outage_in_which_a_tombstone_has_expired(
+    ottla_broker, views, caplog, way, retention_ms, limit_seconds
+):
     def is_compacted():
         put(ottla_broker, "kept", "2")
         ottla_broker.advance(2 * 86_400)
         return {record.key for record in ottla_broker.records("t")} == {b"kept"}
 
-    with sync.Admin(ottla_broker.address) as admin:
-        configs = {"cleanup.policy": "compact", "segment.ms": "1000", "min.cleanable.dirty.ratio": "0"}
-        admin.alter_configs({ConfigResource("topic", "t"): configs})
+    configure(ottla_broker, COMPACTED | {"segment.ms": "1000", "min.cleanable.dirty.ratio": "0"})
     put(ottla_broker, "deleted", "1")
     clock = ManualClock()
     view = views.open(cluster=IMPATIENT, clock=clock)
     fault = cut_off(ottla_broker, caplog)
     put(ottla_broker, "deleted", None)
+    configure(ottla_broker, {"delete.retention.ms": str(retention_ms)})
     wait_until(is_compacted)
-    clock.advance(3601)
+    clock.advance(limit_seconds + 1)
     assert view == {"deleted": 1}
     fault.remove()
     if way == "refreshes":
         views.refresh(view)
         assert view == {"kept": 2}
     wait_until(lambda: view == {"kept": 2})
-    assert "over an hour" in caplog.text
+    views.refresh(view)
+    assert caplog.text.count("loads its topic again") == 1
+    assert f"could not read for over {limit_seconds} s" in caplog.text
+
+
+@pytest.mark.parametrize(("seconds", "load_count"), [(300, 0), (601, 1)])
+def test_a_frozen_process_counts_as_an_outage(ottla_broker, views, caplog, seconds, load_count):
+    configure(ottla_broker, {"delete.retention.ms": "600000"})
+    clock = ManualClock()
+    view = views.open(clock=clock)
+    clock.advance(seconds)
+    views.refresh(view)
+    assert caplog.text.count("loads its topic again") == load_count
+
+
+@with_acls
+@pytest.mark.parametrize(("seconds", "load_count"), [(3000, 0), (3601, 1)])
+def test_a_view_that_may_not_read_the_settings_opens_and_relies_on_an_hour(
+    ottla_broker, views, caplog, seconds, load_count
+):
+    configure(ottla_broker, {"cleanup.policy": "delete", "delete.retention.ms": "0"})
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.acls.create([Acl("User:ANONYMOUS", "read", "topic", "t")])
+    clock = ManualClock()
+    view = views.open(cluster=IMPATIENT, clock=clock)
+    fault = cut_off(ottla_broker, caplog)
+    clock.advance(seconds)
+    fault.remove()
+    wait_until(lambda: views.refresh(view) is None, ignoring=RequestTimedOut)
+    assert caplog.text.count("loads its topic again") == load_count
+
+
+@staged
+async def test_healthy_waiting_does_not_count_however_briefly_tombstones_stay(script):
+    deserialized, address = [], PLAIN_ADDRESS
+    settings = client.ProducerSettings(transactional_id="x")
+    async with client.Admin(address) as admin, client.Producer(address, settings=settings, clock=script.loop) as writer:
+        await admin.create_topic("t", partitions=1, configs=COMPACTED | {"delete.retention.ms": "0"})
+        async with writer.transaction():
+            await writer.send("t", b"1", key=b"committed")
+        await writer.begin_transaction()
+        await writer.send("t", b"2", key=b"awaited")
+        fetches = FetchSettings(fetch_max_wait_ms=20_000)
+        view = client.TableView(
+            address, "t", value_deserializer=deserialized.append, settings=fetches, clock=script.loop
+        )
+        opening = asyncio.create_task(view.start())
+        await asyncio.sleep(30)
+        await writer.commit_transaction()
+        await opening
+        await asyncio.sleep(120)
+        await view.refresh()
+        await view.close()
+    assert (deserialized, script.warnings) == ([b"1", b"2"], [])
 
 
 def test_a_quiet_topic_is_not_loaded_again(ottla_broker, views, caplog):
@@ -299,7 +404,7 @@ def test_a_view_whose_task_was_cancelled_gives_no_old_values(ottla_broker):
                 await view.refresh()
             assert raises(ClientClosed, view.__len__)
 
-    ottla_broker.create_topic("t")
+    ottla_broker.create_topic("t", configs=COMPACTED)
     asyncio.run(main())
 
 
@@ -311,7 +416,14 @@ def test_a_view_can_be_started_again_after_it_has_failed_to_open(ottla_broker):
         with pytest.raises(UnknownTopicOrPartition):
             await view.start()
         put(ottla_broker, "a", "1")
+        with pytest.raises(InvalidConfig) as refusal:
+            await view.start()
+        command = re.search("`ottla (.*)`", str(refusal.value))[1]
+        subprocess.run([*OTTLA, *command.split(), "-b", ottla_broker.address], check=True)
         async with view:
+            assert view == {"a": 1}
+        configure(ottla_broker, {"cleanup.policy": "delete"})
+        async with view:  # only the first opening checks the topic
             assert view == {"a": 1}
         assert asyncio.all_tasks() == {asyncio.current_task()}
 
@@ -395,6 +507,7 @@ def test_a_deserializer_may_block_and_then_delays_neither_a_lookup_nor_another_c
         return int(data)
 
     is_reached, may_return = threading.Event(), threading.Event()
+    ottla_broker.create_topic("t", configs=COMPACTED)
     put(ottla_broker, "a", "1")
     with sync.TableView(ottla_broker.address, "t", value_deserializer=slow) as view:
         try:
@@ -413,6 +526,7 @@ def test_a_deserializer_may_block_and_then_delays_neither_a_lookup_nor_another_c
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_a_forked_child_gets_no_old_values(ottla_broker):
+    ottla_broker.create_topic("t", configs=COMPACTED)
     put(ottla_broker, "a", "1")
     with sync.TableView(ottla_broker.address, "t") as view, warnings.catch_warnings(action="ignore"):
         if (child := os.fork()) == 0:

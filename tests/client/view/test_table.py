@@ -35,6 +35,27 @@ def test_a_key_in_several_partitions_follows_the_rule_of_sql(batches):
     assert table.values == {record.key: record.value for record in latest if record.key is not None}
 
 
+@given(st.lists(st.tuples(BATCHES, st.dictionaries(st.integers(0, 2), st.integers(0, 5))), max_size=3))
+def test_after_each_move_of_the_starts_the_table_equals_a_new_one(rounds):
+    table, logs, starts = Table(), {0: [], 1: [], 2: []}, {0: 0, 1: 0, 2: 0}
+    for batches, moves in rounds:
+        for partition, rows in batches:
+            records = [
+                Record(offset, timestamp, key, None if is_tombstone else b"%d-%d" % (partition, offset))
+                for offset, (key, is_tombstone, timestamp) in enumerate(rows, len(logs[partition]))
+            ]
+            apply(table, partition, *records)
+            logs[partition] += records
+        moved = {number: min(starts[number] + count, len(logs[number])) for number, count in moves.items()}
+        starts |= moved
+        if table.reaches_below(moved):
+            list(table.drop_below(moved))
+        new = Table()
+        for partition, log in logs.items():
+            apply(new, partition, *log[starts[partition] :])
+        assert (table.values, table.reaches_below(starts)) == (new.values, False)
+
+
 def test_deleted_keys_do_not_fill_the_memory():
     def churn():
         table = Table()

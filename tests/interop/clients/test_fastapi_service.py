@@ -1,6 +1,9 @@
 """The manual's FastAPI services, under uvicorn."""
 
+import os
+import re
 import runpy
+import shlex
 import signal
 import subprocess
 import sys
@@ -12,9 +15,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.client import TopicPartition
 from ottla.client.sync import Admin
-from tests.support.pages import ROOT, SHOWN_ADDRESS, left_to
+from tests.support.pages import ROOT, SHOWN_ADDRESS, SHOWN_REGISTRY, left_to
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
+from tests.support.process import OTTLA
 
 TEST = "tests/interop/clients/test_fastapi_service.py::test_the_manuals_service_survives_outages_and_stops_cleanly"
 VIEW_TEST = "tests/interop/clients/test_fastapi_service.py::test_the_manuals_view_serves_the_latest_depots"
@@ -71,9 +75,16 @@ def test_the_manuals_service_survives_outages_and_stops_cleanly(ottla_broker, tm
 
 
 def test_the_manuals_view_serves_the_latest_depots(ottla_broker, tmp_path):
-    (block,) = left_to(ROOT / "docs/client/table-view.md", VIEW_TEST)
-    (tmp_path / "depots.py").write_text(block.text.replace(SHOWN_ADDRESS, ottla_broker.address))
-    ottla_broker.produce("depots", '{"city": "Bonn"}', key="D01")
+    create, service = left_to(ROOT / "docs/client/table-view.md", VIEW_TEST)
+    (load,) = re.findall(r"`(ottla produce depots .*?)`", (ROOT / "docs/client/schemas.md").read_text())
+    (tmp_path / "app").mkdir()
+    (tmp_path / "app/models.py").write_text("import pydantic\nclass Depot(pydantic.BaseModel):\n id: str\n city: str")
+    (tmp_path / "depots.csv").write_text("id,city\nD01,Bonn\nD02,Ulm\n")
+    addresses = {"OTTLA_BOOTSTRAP": ottla_broker.address, "OTTLA_REGISTRY": ottla_broker.registry_url}
+    for line in (create.text, load):
+        subprocess.run([*OTTLA, *shlex.split(line)[1:]], cwd=tmp_path, env=os.environ | addresses, check=True)
+    program = service.text.replace(SHOWN_ADDRESS, ottla_broker.address)
+    (tmp_path / "depots.py").write_text(program.replace(SHOWN_REGISTRY, ottla_broker.registry_url))
     with TestClient(runpy.run_path(tmp_path / "depots.py")["app"]) as web:
         assert web.get("/depots/D01").json() == "Bonn"
         ottla_broker.produce("depots", None, key="D01")

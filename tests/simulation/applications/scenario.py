@@ -18,7 +18,7 @@ from tests.simulation.applications.replays import Archive, Rejecter, Replayer, T
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.stages import MAX_MESSAGE_BYTES, OUTPUT, Line, Transformer
 from tests.simulation.applications.topics import Operator
-from tests.simulation.applications.views import Viewer, check_views
+from tests.simulation.applications.views import TABLE, TABLE_SETTINGS, Deleter, Viewer, check_views
 from tests.simulation.applications.webhooks import MAX_LOCKS, Caller, Deployments, Webhooks
 from tests.simulation.applications.workers import Queue, Worker
 from tests.simulation.faults import Faults
@@ -50,6 +50,7 @@ class Scenario:
             self.kind = "view"
             # The waiting fetches of several views fill so small a budget. The broker then ends each at once, for ever.
             world.settings.pop("ottla.queued.max.response.bytes", None)
+            world.settings["log.retention.check.interval.ms"] = 7_000
         self.stage.has_views = self.kind == "view"
         self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
         if self.kind == "pipeline" and self._has_variant("line", 0.75):
@@ -101,7 +102,15 @@ class Scenario:
             await self._recover()
             if self.kind == "workshop":
                 await Handovers(stage, self.operator, self.groups[0], self._catch_up).run()
+            if self.kind == "view":
+                await self._compare_views()
             await self._audit()
+
+    async def _compare_views(self):
+        await self._create_unmodelled(TABLE, self.random.randint(1, 3), TABLE_SETTINGS)
+        deleter = Deleter(self.stage, "deleter")
+        deleter.start()
+        await self.world.within_limit(deleter.exited, "no progress", lambda: deleter.name)
 
     async def _start_broker(self):
         error = await self.world.machine.start()

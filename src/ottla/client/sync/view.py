@@ -39,6 +39,7 @@ class TableView[KeyT = Any, ValueT = Any](
         settings: FetchSettings | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
+        require_compaction: bool = True,
     ) -> None:
         self._loop = shared_loop()
         self._target = self._loop.run(
@@ -51,6 +52,7 @@ class TableView[KeyT = Any, ValueT = Any](
                 settings=settings,
                 cluster=cluster,
                 clock=clock,
+                require_compaction=require_compaction,
             )
         )
 

@@ -2,6 +2,8 @@
 
 One task owns a consumer without a group. It *loads* the topic into a new table, as a read with `until_end`, and shows
 that table only when it is complete. It then *follows* the topic, and applies each batch to the table that is shown.
+Retention and trimming delete records without a tombstone. So when the start of a partition moves, the task drops the
+keys whose last records lie below it.
 
 Following is right only while the task sees every record. If it misses a tombstone, a deleted key stays for ever. So
 the table is *outdated*, and the task loads another one, in these cases:
@@ -9,8 +11,9 @@ the table is *outdated*, and the task loads another one, in these cases:
 * The consumer's position is no longer valid, because records were deleted unread or the log was truncated. The
   consumer has `auto_offset_reset="none"`, so it reports that instead of moving on.
 * The topic was deleted, or has another id.
-* Some partition has not been read for an hour. Compaction may have removed a tombstone meanwhile, and no error would
-  show that.
+* An *interruption* has lasted longer than the topic keeps its tombstones. Compaction may have removed one meanwhile,
+  and no error would show that. An interruption is a time in which requests have failed, or in which the task has not
+  run. A wait for records is none, because a topic may keep its tombstones for less time than such a wait takes.
 
 An error ends the first load, so that opening raises it. Later the task tries again every second. In an outage, the
 table is still shown. Any other error is a *failure*, which every read raises until the task succeeds again. Only an
@@ -33,7 +36,7 @@ from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.open_transactions import describe_blocked
 from ottla.client.consumer.records import ConsumerBatch
-from ottla.client.errors import BlockedByTransaction, ClientClosed, UnreadableRecord, reworded
+from ottla.client.errors import BlockedByTransaction, ClientClosed, UnreadableRecord, reworded, silent_seconds_before
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.time_limits import OutOfPatience, Progress
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
@@ -41,14 +44,15 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import is_outage
 from ottla.client.runtime.threads import in_thread
 from ottla.client.serializers import Deserializer, PreparedDeserializer
+from ottla.client.view.retention import TOMBSTONE_SECONDS, check_compaction, read_retention
 from ottla.client.view.table import Table
 from ottla.common.clock import Clock
 from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 
-TOMBSTONE_SECONDS: Final = 3600
-"""A view relies on a tombstone staying in its topic for this long. By default it stays for a day."""
+PAUSE_SECONDS: Final = 5
+"""The task comes round every second while it follows. If it takes this long, the process was frozen or blocked."""
 MISSING_TOPIC_SECONDS: Final = 30
 """A deleted topic counts as an outage for this long, because it may be about to be created again."""
 METADATA_MAX_AGE_MS: Final = 5_000
@@ -78,6 +82,7 @@ class Follower:
         settings: FetchSettings,
         cluster: ClusterSettings,
         clock: Clock,
+        require_compaction: bool,
         uses_threads: bool,
     ) -> None:
         """With `uses_threads`, the deserializers run on another thread, where they may block."""
@@ -90,11 +95,13 @@ class Follower:
             key_deserializer=key_deserializer,
             value_deserializer=value_deserializer,
             cluster=replace(cluster, allow_auto_create_topics=False, metadata_max_age_ms=metadata_max_age_ms),
+            on_retry=self._note_interruption,
         )
         self._core = core_of(self._consumer)
         self._cluster = self._core.cluster
         self._topic = topic
         self._clock = clock
+        self._requires_compaction = require_compaction
         self._uses_threads = uses_threads
         self.is_closed = False
         self._task: asyncio.Task[None] | None = None
@@ -107,11 +114,17 @@ class Follower:
         self._topic_id = ZERO_TOPIC_ID
         self._in_hand: ConsumerBatch | None = None
         """The batch that the consumer's position has passed, and that is not in the table yet."""
+        self._seen_bounds: dict[int, tuple[int, int]] = {}
+        """For each partition in which the table is behind, a start to apply later, and the end at that time."""
         self._loaded_batches = 0
         self._changed = asyncio.Event()
         """Set and cleared at once, to wake the callers of `start` and `refresh`."""
-        self._read_at = (0.0, 0.0)
+        self._read_at: tuple[float, ...] = (0.0, 0.0)
         """When all partitions were last being read, as a result of `_now`."""
+        self._has_failed = False
+        """Whether a request has failed since then."""
+        self._tombstone_seconds: float = TOMBSTONE_SECONDS
+        """The shortest time for which the topic was seen to keep its tombstones, since the load began."""
         self._tombstones_forgotten_at = 0.0
         self._last_error: Exception | None = None
         self._missing_since = math.inf
@@ -194,21 +207,25 @@ class Follower:
     async def _load(self) -> None:
         """Read the whole topic into a new table, and show it unless it is outdated already."""
         consumer, table = self._consumer, Table()
-        self._in_hand = None
+        self._in_hand, self._seen_bounds = None, {}
         await consumer.assign([])
         await consumer.start()
         (topic,) = await self._cluster.require_topics([self._topic])
-        self._topic_id, self._read_at, self._missing_since = topic.topic_id, self._now(), math.inf
+        self._topic_id, self._missing_since = topic.topic_id, math.inf
+        retention = await read_retention(self._cluster, self._topic)
+        if self._requires_compaction and not self._has_opened:
+            check_compaction(self._topic, retention)
+        self._tombstone_seconds = retention.tombstone_seconds
+        self._note_reading()
         await self._assign_new_partitions()
         batches: Any = consumer.batches(max_records=MAX_BATCH_RECORDS, join_batches=True, until_end=True)
         async with aclosing(batches):
             async for batch in batches:
                 await self._apply(batch, table)
                 self._loaded_batches += 1
-                if self._why_outdated() is not None:
+                if await self._why_outdated() is not None:
                     return
-                self._note_reading()
-        if self._why_outdated() is None:
+        if await self._why_outdated() is None:
             self._table, self._must_load, self._has_opened = table, False, True
             self._tombstones_forgotten_at = self._cluster.loop_guard.now()
             self._note_success()
@@ -222,16 +239,31 @@ class Follower:
         if self._in_hand is not None:
             await self._apply(self._in_hand, self._table)
             self._in_hand = None
-        reason = self._why_outdated()
-        if reason is not None and (self._is_reading() or self._is_other_topic()):
-            self._outdate(reason)  # not earlier in an outage, or the partitions that work would be followed no more
+        if (reason := await self._why_outdated()) is not None:
+            self._outdate(reason)
         elif self._is_reading():
-            self._note_reading()
             self._note_success()
+        await self._drop_deleted_records()
         if (now := self._cluster.loop_guard.now()) - self._tombstones_forgotten_at > TOMBSTONE_SECONDS:
             self._tombstones_forgotten_at = now
             self._table.forget_old_tombstones()
         self._notify()
+
+    async def _drop_deleted_records(self) -> None:
+        """Apply each partition's start, once the table has reached the end that was seen with that start.
+
+        Suppose that somebody writes all keys again and then trims the old records. If the start were applied at once,
+        the keys would be missing until their new records have been read.
+        """
+        starts = {}
+        for (_, number), state in self._core.subscription.states.items():
+            start, end = self._seen_bounds.setdefault(number, (state.log_start_offset, state.last_stable_offset))
+            if state.position >= min(end, state.last_stable_offset):  # a new leader may have a shorter log
+                starts[number] = start
+                del self._seen_bounds[number]
+        if not self._must_load and self._table.reaches_below(starts):
+            for _ in self._table.drop_below(starts):
+                await asyncio.sleep(0)
 
     async def _assign_new_partitions(self) -> None:
         known_count = len(self._core.subscription.states)
@@ -291,11 +323,25 @@ class Follower:
     def _is_reading(self) -> bool:
         return all(state.read_outage is None for state in self._core.subscription.states.values())
 
-    def _why_outdated(self) -> str | None:
+    def _unread_seconds(self) -> float:
+        return max(now - then for now, then in zip(self._now(), self._read_at, strict=True))
+
+    def _is_interrupted(self) -> bool:
+        """Return whether an interruption has yet to be judged. A load may well wait long, as for a transaction."""
+        return self._has_failed or self._unread_seconds() > (TOMBSTONE_SECONDS if self._must_load else PAUSE_SECONDS)
+
+    async def _why_outdated(self) -> str | None:
+        """Judge the table that is being filled. If it is not outdated, note that it has been kept up to date."""
+        if self._is_interrupted() and self._is_reading():
+            retention = await read_retention(self._cluster, self._topic)  # the settings may have changed
+            self._tombstone_seconds = min(self._tombstone_seconds, retention.tombstone_seconds)
         if self._is_other_topic():
             return "the topic was deleted and created again"
-        if any(now - then > TOMBSTONE_SECONDS for now, then in zip(self._now(), self._read_at, strict=True)):
-            return "it could not read for over an hour, so it may have missed tombstones"
+        if not self._is_reading():
+            return None  # the interruption is judged at its end, so that the partitions that work are still followed
+        if self._is_interrupted() and self._unread_seconds() > self._tombstone_seconds:
+            return f"it could not read for over {self._tombstone_seconds:g} s, so it may have missed tombstones"
+        self._note_reading()
         return None
 
     def _outdate(self, reason: str) -> None:
@@ -303,7 +349,17 @@ class Follower:
         self._must_load = True
 
     def _note_reading(self) -> None:
-        self._read_at = self._now()
+        self._read_at, self._has_failed = self._now(), False
+
+    def _note_interruption(self, error: Exception) -> None:
+        """An interruption begins with its first failure or, after a timeout, when the broker fell silent."""
+        if not self._is_interrupted():
+            self._note_reading()
+        silent_seconds = silent_seconds_before(error) if isinstance(error, KafkaError) else 0
+        self._read_at = tuple(
+            min(then, now - silent_seconds) for now, then in zip(self._now(), self._read_at, strict=True)
+        )
+        self._has_failed = True
 
     def _note_success(self) -> None:
         if self._last_error is not None:
@@ -327,6 +383,7 @@ class Follower:
         self._notify()
 
     def _report(self, error: Exception, consequence: str) -> None:
+        self._note_interruption(error)
         self._last_error = error
         if (now := self._cluster.loop_guard.now()) - self._reported_at >= REPORT_SECONDS:
             self._reported_at = now
@@ -363,12 +420,12 @@ class Follower:
             if self._loaded_batches > loaded_batches:
                 progress.note()
 
-        table = self._table
+        table, states = self._table, list(self._core.subscription.states.values())
+        starts = await self._consumer.beginning_offsets([state.partition for state in states])
         backlog = self._core.poller.open_backlog(self._consumer)  # the task takes the records, so this pauses nothing
         least_missing = math.inf
         while not await backlog.is_finished():
             ends = await backlog.ends()
-            states = self._core.subscription.states.values()
             missing = sum(max(ends.get(state.partition, 0) - state.position, 0) for state in states)
             if missing < least_missing:
                 least_missing = missing
@@ -377,16 +434,22 @@ class Follower:
             if self._table is not table or not self._is_in_step():
                 return False
 
+        for state in states:  # its waiting fetch would tell the task of a new start only later
+            state.log_start_offset = max(state.log_start_offset, starts[state.partition])
+        starts_by_number = {partition.partition: start for partition, start in starts.items()}
         last_batch = self._in_hand
-        while last_batch is not None and self._in_hand is last_batch:
+        while self._table is table and self._is_in_step():
+            is_applied = last_batch is None or self._in_hand is not last_batch
+            if is_applied and not table.reaches_below(starts_by_number) and not self._is_interrupted():
+                self._raise_failure()
+                return True
             await self._wait()
-        self._raise_failure()
-        return self._table is table and self._is_in_step()
+        return False
 
     def _is_in_step(self) -> bool:
         """Return whether the consumer's positions are those of the table, in all partitions of the present topic."""
         has_all_partitions = 0 < self._partition_count() <= len(self._core.subscription.states)
-        return not self._must_load and has_all_partitions and self._why_outdated() is None
+        return not self._must_load and has_all_partitions and not self._is_other_topic()
 
     async def _wait(self) -> None:
         """Wait briefly for the task. Raises its failure."""

@@ -68,16 +68,18 @@ class TableView[KeyT = Any, ValueT = Any](LiveMapping[KeyT, ValueT]):
     A read never waits, and any thread may make one. Type checkers infer the types of keys and values from the
     deserializers, as in `TableView[str, Depot]`.
 
-    A tombstone removes its key. Aborted records and records without a key do not count. If a key is in several
-    partitions, the later timestamp counts, and after that the higher partition, as in `ottla sql`.
+    A tombstone removes its key. A key also goes when retention or a trim deletes its last record. Aborted records and
+    records without a key do not count. If a key is in several partitions, the later timestamp counts, and after that
+    the higher partition, as in `ottla sql`.
 
     If a value is unreadable, the lookup of its key raises `UnreadableRecord` until a newer record replaces it. After
     an unreadable or unhashable key, every read does so.
 
     In an outage, the view serves what it has. It loads the topic again, and then switches over, if the topic was
-    created again, if records were deleted before it read them, or if the outage has lasted for over an hour. While it
-    cannot go on for another reason, such as a missing permission or a topic that has been missing for 30 seconds,
-    every read raises that error. So does a read of a closed view.
+    created again, if records were deleted before it read them, or if an outage has lasted for over an hour or
+    longer than the topic's `delete.retention.ms`. While it cannot go on for another reason, such as a missing
+    permission or a topic that has been missing for 30 seconds, every read raises that error. So does a read of a
+    closed view.
 
     Args:
         bootstrap: HOST:PORT addresses, as a list or separated by commas.
@@ -87,6 +89,8 @@ class TableView[KeyT = Any, ValueT = Any](LiveMapping[KeyT, ValueT]):
         settings: Fetch settings. Their `auto_offset_reset` and `isolation_level` have no effect.
         cluster: Connection and retry settings. A view looks for new partitions at least every 5 seconds.
         clock: The time source for the length of an outage.
+        require_compaction: Refuse a topic that is not compacted and whose records expire. Only the first opening checks
+            this, and only if it can read the topic's settings.
 
     Raises:
         ValueError: An address or setting is invalid.
@@ -104,6 +108,7 @@ class TableView[KeyT = Any, ValueT = Any](LiveMapping[KeyT, ValueT]):
         settings: FetchSettings | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
+        require_compaction: bool = True,
     ) -> None:
         self._new_follower = partial(
             Follower,
@@ -114,6 +119,7 @@ class TableView[KeyT = Any, ValueT = Any](LiveMapping[KeyT, ValueT]):
             settings=settings or FetchSettings(),
             cluster=cluster or ClusterSettings(),
             clock=clock or SystemClock(),
+            require_compaction=require_compaction,
             uses_threads=self._uses_threads,
         )
         self._follower = self._new_follower()
@@ -124,6 +130,7 @@ class TableView[KeyT = Any, ValueT = Any](LiveMapping[KeyT, ValueT]):
         Raises:
             ClusterUnreachable: No bootstrap address responds.
             UnknownTopicOrPartition: The topic does not exist.
+            InvalidConfig: The topic is not compacted and its records expire; see `require_compaction`.
             BlockedByTransaction: An open transaction has hidden some of those records for `api_timeout_ms`.
             KafkaError: Reading failed permanently or for `api_timeout_ms`.
             UnreadableRecord: A key is unreadable or not hashable.
@@ -131,9 +138,10 @@ class TableView[KeyT = Any, ValueT = Any](LiveMapping[KeyT, ValueT]):
         if self._follower.is_closed:
             self._follower = self._new_follower()
         await self._follower.start()
+        self._new_follower = partial(self._new_follower, require_compaction=False)
 
     async def refresh(self) -> None:
-        """Wait until every record that was stored before this call can be read from the view.
+        """Wait until the view reflects every record that was stored or deleted before this call.
 
         Raises:
             BlockedByTransaction: An open transaction has hidden some of those records for `api_timeout_ms`.
