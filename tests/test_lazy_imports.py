@@ -54,6 +54,29 @@ print(*(name for name in set(sys.modules) - before if name.startswith(("ottla.",
     assert printed("-c", program, environment=os.environ) == []
 
 
+def test_freezegun_runs_no_lazy_import_of_a_module_that_was_first_imported_under_it():
+    program = """
+import sys, freezegun
+with freezegun.freeze_time("2020-01-01"):
+    import ottla.client, ottla.tables
+    before = set(sys.modules)
+print(*set(sys.modules) - before, "Consumer" in dir(ottla.client))
+"""
+    assert printed("-c", program, environment=os.environ) == ["True"]
+
+
+def test_dir_lists_every_public_name_and_imports_nothing():
+    program = f"""
+import importlib, sys
+modules = list(map(importlib.import_module, {PUBLIC_MODULES}))
+before = set(sys.modules)
+for module in modules:
+    print(*set(vars(module).get("__all__", ())) - set(dir(module)))
+print(*set(sys.modules) - before)
+"""
+    assert printed("-c", program, environment=os.environ) == []
+
+
 def test_a_module_can_be_pickled():
     assert pickle.loads(pickle.dumps(launcher)) is launcher
 

@@ -7,6 +7,7 @@ PYTEST_DONT_REWRITE: this marker stops pytest from warning if the package is imp
 """
 
 import sys
+import time
 from types import LazyImportType, ModuleType
 lazy from importlib import import_module
 
@@ -16,14 +17,16 @@ __all__ = ["Decoded", "decode"]
 
 
 class _Module(ModuleType):
-    """The class of all of Ottla's modules, whose `dir` leaves out the lazy imports that have not happened yet.
+    """The class of all of Ottla's modules, whose `dir` lists a lazy import only if it is in `__all__`.
 
-    freezegun replaces `datetime`, and then reads every name that `dir` lists in any module. That would run all our lazy
+    freezegun replaces `datetime`, and then reads every name that `dir` lists in any module. That would run our lazy
     imports while the time is frozen. Pydantic would keep the fake class for good, and pandas crashes the interpreter.
+    So while `datetime` is faked, `dir` lists no import that has yet to happen.
     """
 
     def __dir__(self) -> list[str]:
-        return [name for name, value in vars(self).copy().items() if not isinstance(value, LazyImportType)]
+        names = {name for name, value in vars(self).copy().items() if not isinstance(value, LazyImportType)}
+        return list(names if _is_datetime_faked() else names.union(vars(self).get("__all__", ())))
 
     def __setattr__(self, name: str, value: object) -> None:
         # Python stores each module in its package once it has imported it, so the class spreads to all of them.
@@ -34,6 +37,13 @@ class _Module(ModuleType):
     def __reduce__(self) -> tuple[object, tuple[str]]:
         """Spark and Dask pickle the modules that a function uses, but know only Python's own class of modules."""
         return import_module, (self.__name__,)
+
+
+def _is_datetime_faked() -> bool:
+    module = sys.modules.get("datetime")
+    is_faked = module is not None and module.datetime.__module__ != "datetime"
+    # At the end of a freeze, freezegun restores `datetime` first, then reads the new modules, and restores `time` last.
+    return is_faked or getattr(time.time, "__module__", None) == "freezegun.api"
 
 
 sys.modules[__name__].__class__ = _Module
