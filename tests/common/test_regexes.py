@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from ottla.common.regexes import narrowing
 from ottla.common.regexes.engines import compile_regex
 from ottla.common.regexes.translation import InvalidPattern
 from ottla.common.schemas.json_schema import patterns
@@ -112,5 +113,48 @@ def test_a_schemas_pattern_is_compiled_once_even_if_it_is_refused(monkeypatch):
     monkeypatch.setattr(patterns, "compile_regex", Mock(wraps=compile_regex))
     for _ in range(2):
         with pytest.raises(patterns.UnsupportedPattern, match="re2 extra"):
-            patterns.matches(r"^\p{Ll}{1,400}$", "a", lambda _: None)
+            patterns.matches(r"(?i)^\p{Ll}{1,400}$", "a", lambda _: None)
     assert patterns.compile_regex.call_count == 1
+
+
+# ---- Unicode classes with a count
+
+
+@pytest.fixture(params=["re2", "rust"])
+def either_engine(request, monkeypatch):
+    if request.param == "re2":
+        pytest.importorskip("re2")
+    else:
+        monkeypatch.setitem(sys.modules, "re2", None)
+    for cached in (patterns._compiled, patterns._program, narrowing._membership):
+        cached.cache_clear()
+        request.addfinalizer(cached.cache_clear)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "limit"),
+    [
+        (r"^[\p{L}\p{N} ]{1,255}$", 255),
+        (r"^[\p{L}\p{M}\p{N}\u0020'-]{1,1000}$", 1000),
+        (r"^(?!\s)\pL[^\p{C}\p{P}]{0,254}$", 255),
+        (r"^(?:\p{L}|\p{Nd}| ){1,500}$", 500),
+    ],
+)
+def test_an_ordinary_pattern_for_names_works(either_engine, pattern, limit):
+    names = ["Tea", "Müller 2", "Ελένη ٣", "ä" * limit, "".join(map(chr, range(0x4E00, 0x4E00 + limit)))]
+    others = ["", "Tea!", "Müller¡", "名。", "a" * (limit + 1), "ä" * (limit + 1)]
+    assert [text for text in names + others if patterns.matches(pattern, text, lambda _: None)] == names
+
+
+@pytest.mark.slow
+def test_a_narrowed_pattern_matches_what_the_original_does(either_engine):
+    classes = (r"\p{Lu}", r"\PL", r"[^\p{Nd}a]", r"[]\pN]", r"[[:alpha:]\p{Greek}-]", r"[\\p]", r"\\p", r"\Q\pL\E")
+    rng = random.Random(1)
+    for _ in range(150):
+        pieces = rng.sample([*rng.choices(classes, k=2), rng.choice(PIECES), rng.choice(("{2}", "{0,2}"))], 4)
+        pattern = "".join(pieces)
+        if narrowing.needs_narrowing(pattern) and outcome(pattern, False) != "invalid":
+            original = compile_regex(pattern, MEMORY_BYTES, is_whole=False)
+            for text in ("".join(rng.choices("aApL1]\\éÉ٣λΛ’😀\ud800", k=rng.randrange(6))) for _ in range(10)):
+                narrowed = compile_regex(narrowing.narrowed(pattern, frozenset(text)), MEMORY_BYTES, is_whole=False)
+                assert narrowed.matches(text) == original.matches(text), (pattern, text)

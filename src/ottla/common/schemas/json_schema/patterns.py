@@ -7,6 +7,7 @@ from typing import Final
 
 from ottla.common.inputs.wording import shortened
 from ottla.common.regexes.engines import CompiledPattern, compile_regex
+from ottla.common.regexes.narrowing import ASCII, narrowed, needs_narrowing
 from ottla.common.regexes.translation import InvalidPattern
 from ottla.common.schemas.json_text import shown
 
@@ -35,7 +36,10 @@ def is_balanced(pattern: str) -> bool:
 def matches(pattern: str, text: str, spend: Callable[[int], None]) -> bool:
     """Return whether `pattern` occurs in `text`, after charging its worst case to `spend`."""
     size_bytes = len(text.encode(errors="replace"))
-    if isinstance(programs := _compiled(pattern), str):
+    characters = frozenset(text) - ASCII if needs_narrowing(pattern) else None
+    if characters:
+        spend(len(characters) * pattern.lower().count(r"\p") // 2)
+    if isinstance(programs := _compiled(pattern, characters), str):
         raise UnsupportedPattern(programs)
     for program, wanted in programs:
         spend(1 + program.size * (size_bytes + 10) // 2000)
@@ -45,17 +49,25 @@ def matches(pattern: str, text: str, spend: Callable[[int], None]) -> bool:
 
 
 @lru_cache(maxsize=128)
-def _compiled(pattern: str) -> list[tuple[CompiledPattern, bool]] | str:
-    """Return the conditions, or the reason for a refusal. That is cached too, because finding it can be slow."""
+def _compiled(pattern: str, characters: frozenset[str] | None) -> list[tuple[CompiledPattern, bool]] | str:
+    """Return the conditions, or the reason for a refusal. That is cached too, because finding it can be slow.
+
+    With `characters`, the conditions hold only for texts of those and of ASCII.
+    """
     if len(pattern) > _MAX_LENGTH or pattern.lower().count(r"\p") > _MAX_UNICODE_CLASSES:
         raise UnsupportedPattern(f"the pattern {shown(pattern)} is too large")
     translated = _ESCAPE.sub(lambda it: rf"\x{{{it[1] or it[2]}}}" if it.lastindex else it[0], pattern)
     try:
-        return [
-            (compile_regex(part, _MAX_MEMORY_BYTES, is_whole=False), wanted) for part, wanted in _conditions(translated)
-        ]
+        if characters is not None:
+            translated = narrowed(translated, characters)
+        return [(_program(part), wanted) for part, wanted in _conditions(translated)]
     except InvalidPattern as error:
         return f"RE2 cannot match the pattern {shown(pattern)}: {shortened(str(error))}"
+
+
+@lru_cache(maxsize=128)
+def _program(pattern: str) -> CompiledPattern:
+    return compile_regex(pattern, _MAX_MEMORY_BYTES, is_whole=False)
 
 
 def _conditions(pattern: str) -> list[tuple[str, bool]]:
