@@ -199,6 +199,7 @@ def test_a_record_that_the_model_could_not_read_is_refused(ottla, ottla_broker, 
         ("parcels.script:Depot", "SystemExit"),
         ("parcels.models:Depot --type avro", "--type"),
         ("depot.avsc", "does not exist"),
+        ("parcels.models.Depot", "MODULE:NAME"),
     ],
 )
 def test_what_is_no_model_is_a_usage_error(ottla, words, problem):

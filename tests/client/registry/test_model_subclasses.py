@@ -243,3 +243,31 @@ def test_a_model_without_subclasses_is_written_once_and_may_compute_any_instance
         """Pydantic's polymorphic dump of it crashes the process."""
 
     assert (ModelWriter(Report).as_json(Report()), calls) == (b'{"author":{"name":"a"}}', [1])
+
+
+@pytest.mark.parametrize(
+    "write", [ModelWriter.as_json, lambda writer, value: writer.member_of(value)[0].as_record(value)]
+)
+def test_a_further_field_is_refused_behind_a_serializer_that_renames_keys(write):
+    class Payment(BaseModel):
+        order_id: int
+
+        @model_serializer(mode="wrap")
+        def in_upper_case(self, handler):
+            return {name.upper(): value for name, value in handler(self).items()}
+
+    class CardPayment(Payment):
+        card_token: str
+
+    class LabelledPayment(Payment):
+        @computed_field
+        def label(self) -> str:
+            return "derived"
+
+    class Day(BaseModel):
+        payments: list[Payment]
+
+    writer = ModelWriter(Day)
+    write(writer, Day(payments=[LabelledPayment(order_id=1)]))
+    with pytest.raises(InvalidValue, match=r"payments\[1\]: a CardPayment has fields .*: card_token"):
+        write(writer, Day(payments=[Payment(order_id=1), CardPayment(order_id=2, card_token="secret")]))

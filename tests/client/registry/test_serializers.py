@@ -280,3 +280,16 @@ def test_a_decimal_loses_its_length_only_on_request(ottla_broker, caplog, prefix
         assert not caplog.messages
 
     asyncio.run(work())
+
+
+@pytest.mark.parametrize(
+    ("text", "kind", "work"),
+    [
+        ('"int"', "AVRO", "parse the schema"),
+        ('syntax = "proto3"; message M {}', "PROTOBUF", "run the Protobuf compiler"),
+    ],
+)
+def test_an_error_of_the_system_blames_the_protobuf_compiler_only_for_protobuf(monkeypatch, tmp_path, text, kind, work):
+    monkeypatch.setattr("ottla.client.registry.client.parse", lambda *_, **__: (tmp_path / "missing").read_text())
+    with pytest.raises(RegistryError, match=f"^cannot {work}: .*No such file"):
+        asyncio.run(RegistryClient("http://localhost:8081").parse(Schema(text, kind)))

@@ -1,8 +1,9 @@
 """Parsing JSON schemas, and validating values against them."""
 
 import json
-from datetime import date
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from uuid import UUID
 
 import pytest
 
@@ -117,6 +118,49 @@ def test_values_are_validated_by_their_drafts_rules(document, valid, invalid):
     assert schema.decode(schema.encode(valid)) == valid
     with pytest.raises(InvalidValue):
         schema.encode(invalid)
+
+
+NAIVE = datetime.fromisoformat("2026-05-04T12:00")
+CONVERTED = [
+    (NAIVE.date(), "date"),
+    (NAIVE.replace(tzinfo=UTC), "date-time"),
+    (time(12, 0, 0, 5, UTC), "time"),
+    (UUID(int=7), "uuid"),
+    (NAIVE, None),
+    (NAIVE.time(), None),
+    (NAIVE.replace(tzinfo=timezone(timedelta(seconds=3208))), None),  # as Berlin before 1893
+]
+
+
+@pytest.mark.parametrize(("value", "fitting"), CONVERTED)
+@pytest.mark.parametrize("name", ["date", "date-time", "time", "uuid", "duration"])
+def test_a_converted_value_must_have_the_format_of_its_field(name, value, fitting):
+    field = {"anyOf": [{"type": "null"}, {"$ref": "#/$defs/it"}]}
+    schema = json_schema(
+        {"additionalProperties": {"items": field}, "$defs": {"it": {"type": "string", "format": name}}}
+    )
+    record = frozendict({"a": [None], 1: (None, value)})
+    if name == fitting:
+        schema.encode(record)
+    else:
+        with pytest.raises(InvalidValue, match=r"1\[1\]"):
+            schema.encode(record)
+
+
+def test_the_callers_text_and_an_unknown_format_are_not_checked():
+    schema = json_schema({"properties": {"own": {"format": "local-date-time"}, "text": {"format": "date"}}})
+    schema.encode({"own": NAIVE, "text": NAIVE.isoformat()})
+    with pytest.raises(
+        InvalidValue, match="text: the value becomes '2026-05-04T12:00:00', which lacks the format 'date'"
+    ):
+        schema.encode({"text": NAIVE})
+
+
+def test_a_format_does_not_admit_a_value_that_a_consumer_without_formats_would_refuse():
+    alternatives = [{"format": "date"}, {"format": "date-time"}]
+    json_schema({"anyOf": alternatives}).encode(NAIVE.replace(tzinfo=UTC))
+    with pytest.raises(InvalidValue, match="valid under each"):
+        json_schema({"oneOf": alternatives}).encode(NAIVE.date())
 
 
 def test_a_dynamic_ref_prefers_the_main_schema():

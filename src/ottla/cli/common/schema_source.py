@@ -23,8 +23,11 @@ class SchemaSource(click.Path):
         super().__init__(exists=True, dir_okay=False, allow_dash=allow_dash)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if not _MODEL_NAME.fullmatch(value) or os.path.exists(value):
+        if os.path.exists(value) or (self.allow_dash and value == "-"):
             return super().convert(value, param, ctx)
+        if not _MODEL_NAME.fullmatch(value):
+            advice = "name a model as MODULE:NAME, such as app.models:Order"
+            self.fail(f"File {click.format_filename(value)!r} does not exist; {advice}", param, ctx)
         # As in uvicorn, the current directory comes first. Afterwards it comes last, because a file of the user's, such
         # as `csv.py`, must not replace a module that the command has yet to import.
         directory = os.getcwd()

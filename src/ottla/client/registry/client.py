@@ -16,7 +16,7 @@ from ottla.client.registry.settings import RegistrySettings, parse_urls
 from ottla.client.runtime.threads import in_thread
 from ottla.common.schemas.extra import require_extra
 from ottla.common.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
-from ottla.common.schemas.model import InvalidSchema, ParsedSchema, Source
+from ottla.common.schemas.model import InvalidSchema, ParsedSchema, SchemaType, Source
 lazy from ottla.client.registry.transport import Transport
 lazy from ottla.common.schemas.parsing import parse
 lazy from ottla.common.schemas.shapes import Shape, shape_of
@@ -444,7 +444,8 @@ def _parse(source: Source, registered: bool) -> ParsedSchema:
     try:
         return parse(source, registered=registered)
     except OSError as error:  # not the schema's fault
-        raise RegistryError(f"cannot run the Protobuf compiler: {error}") from error
+        work = "run the Protobuf compiler" if source.type == SchemaType.PROTOBUF else "parse the schema"
+        raise RegistryError(f"cannot {work}: {error}") from error
 
 
 def _list_of[T](kind: type[T]) -> Callable[[Any], list[T]]:

@@ -4,8 +4,9 @@ Pydantic writes an instance by its declared class. If a field of type `User` hol
 dropped. Storing it would be no better, since it may be private, so the record is refused.
 
 To find such fields, Pydantic writes the value a second time, with `polymorphic_serialization=True`, which writes each
-instance by its own class. A further field that only this second output has would be lost. That output is never stored
-and only its names are compared, because a subclass may undo a mask of its base class.
+instance by its own class. If the value holds a subclass with further fields, any key that only this second output has
+counts as lost, since a serializer may have renamed it. That output is never stored and its values are not compared,
+because a subclass may undo a mask of its base class.
 
 Pydantic cannot do this for a subclass that has no serializer of its own, such as a standard dataclass. And a subclass
 with a `model_serializer` need not write its fields under their names. For those two, the stored output itself must
@@ -76,11 +77,12 @@ def refuse_dropped_fields(instances: Instances, stored: Any, dump_by_own_class: 
 
 
 def _compare(instances: Instances, declared: _Declared, stored: Any, whole: Any) -> None:
-    """Refuse a further field that only `whole` has. Other names may differ too, such as a computed field's."""
+    """Refuse a further key of `whole` if a subclass has further fields. A computed field alone is no loss."""
     differences = list(_missing_keys(stored, whole, ()))
     if not differences:
         return
-    # A computed field or a serializer may have made an instance that the value does not hold, so any subclass counts.
+    # A computed field or a serializer may have made an instance that the value does not hold, so any subclass counts
+    # if the names match. The names also show best which subclass is to blame.
     subclasses = list(_descendants(declared))
     declared = {**_analysed(frozenset(subclasses)).declared, **declared}
     held = [(instance.__class__, _extra_keys(instance)) for instance, _ in instances]
@@ -89,6 +91,9 @@ def _compare(instances: Instances, declared: _Declared, stored: Any, whole: Any)
             for path, missing in differences:
                 if dropped := addition.keys & missing:
                     raise addition._replace(keys=dropped).refusal(path)
+    for instance, path in instances:
+        for addition in _additions(instance.__class__, _extra_keys(instance), declared):
+            raise addition.refusal(path)
 
 
 def _count(instances: Instances, declared: _Declared, stored: Any) -> None:

@@ -12,7 +12,7 @@ class Node(dict[str, Any]):
     """A schema's assertions, and its `default`.
 
     A `$ref` is a member of `allOf`, so recursion makes a cycle. `type` is a list. `enum`, which also stands for
-    `const`, maps `canonical` texts to values. `format` asserts nothing, so it is an attribute, if the schema has one.
+    `const`, maps `canonical` texts to values. Comparisons ignore `format`, so it is an attribute, if there is one.
     """
 
     __slots__ = ("format",)

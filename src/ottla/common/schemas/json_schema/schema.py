@@ -5,10 +5,12 @@ import math
 from collections.abc import Callable, Mapping
 from datetime import date, time
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final, Self
 from uuid import UUID
 
 from ottla.common.schemas.json_keys import refuse_merged_keys
+from ottla.common.schemas.json_schema.formats import ConvertedText, mark_converted
 from ottla.common.schemas.json_schema.inclusion import Inclusion
 from ottla.common.schemas.json_schema.linker import link
 from ottla.common.schemas.json_schema.nodes import Schema
@@ -42,15 +44,21 @@ class JsonSchema(ParsedSchema):
         return _read(payload, _finite)
 
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
+        converted: list[object] = []
         try:
-            text = compact(value, other=_plain)
+            text = compact(value, other=partial(_plain, converted))
             refuse_merged_keys(text)
             payload = text.encode(errors="backslashreplace")  # the escape of a lone surrogate
         except RecursionError:
             raise InvalidValue(_TOO_DEEP) from None
         except (TypeError, ValueError) as error:
             raise InvalidValue(f"the value cannot be written as JSON: {error}") from None
-        validate(self.root, _read(payload, bounded_number), len(payload))  # as a consumer will see it
+        document = _read(payload, bounded_number)  # as a consumer will see it
+        texts: list[ConvertedText] = []
+        validate(self.root, mark_converted(value, document, texts) if converted else document, len(payload))
+        if any(text.has_missed_a_format for text in texts):
+            # A format has decided between alternatives. A consumer that ignores formats must accept the value too.
+            validate(self.root, document, len(payload))
         return payload
 
 
@@ -79,13 +87,13 @@ def _finite(text: str) -> float:
     return number
 
 
-def _plain(value: Any) -> str:
+def _plain(converted: list[object], value: Any) -> str:
+    """Return the JSON of a value that `compact` does not know. If that is text, add the value to `converted`."""
     if isinstance(value, Mapping):  # such as a frozendict
-        return compact(dict(value), other=_plain)
-    if isinstance(value, date | time):
-        return f'"{value.isoformat()}"'
-    if isinstance(value, UUID):
-        return f'"{value}"'
+        return compact(dict(value), other=partial(_plain, converted))
+    if isinstance(value, date | time | UUID):
+        converted.append(value)
+        return f'"{value if isinstance(value, UUID) else value.isoformat()}"'
     if isinstance(value, Decimal) and value.is_finite():
         return str(value)
     if value is None or isinstance(value, int | float):

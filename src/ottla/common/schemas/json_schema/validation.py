@@ -13,6 +13,7 @@ from jsonschema import Draft202012Validator, ValidationError, validators
 from jsonschema.exceptions import best_match
 
 from ottla.common.inputs.wording import shortened
+from ottla.common.schemas.json_schema.formats import ConvertedText
 from ottla.common.schemas.json_schema.nodes import Node, Schema, canonical, is_multiple
 from ottla.common.schemas.json_schema.patterns import UnsupportedPattern, matches
 from ottla.common.schemas.json_text import Number, exact, shown
@@ -51,7 +52,7 @@ def _spend(steps: int) -> None:
     _steps_left.set(left)
 
 
-def _metered(keyword: _Keyword) -> _Keyword:
+def _metered(keyword: _Keyword) -> Callable[[Any, Any, Any, Any], _Errors]:
     def check(validator: Any, argument: Any, instance: Any, schema: Any) -> _Errors:
         size = len(instance) if isinstance(instance, dict | list) else 0
         if keyword is not _enum and isinstance(argument, dict | list):
@@ -98,6 +99,12 @@ def _bound(holds: Callable[[Any, Any], bool], fault: str) -> _Keyword:
 def _pattern(validator: Any, pattern: str, instance: Any, schema: Node) -> _Errors:
     if isinstance(instance, str) and not matches(pattern, instance, _spend):
         yield ValidationError(f"{shown(instance)} does not match {shown(pattern)}")
+
+
+def _format(validator: Any, name: str, instance: Any, schema: Node) -> _Errors:
+    if isinstance(instance, ConvertedText) and not instance.fits(name):
+        advice = "; a time needs a zone" * (name in ("date-time", "time"))
+        yield ValidationError(f"the value becomes {shown(instance)}, which lacks the format {shown(name)}{advice}")
 
 
 def _properties(validator: Any, properties: dict[str, Schema], instance: Any, schema: Node) -> _Errors:
@@ -181,12 +188,17 @@ def _applied(validator: Any, instance: Any, schema: Schema) -> Iterator[Node]:
         yield from _applied(validator, instance, each)
 
 
+def _keywords_of(node: Any) -> Iterable[tuple[str, Any]]:
+    return [*node.items(), ("format", node.format)] if hasattr(node, "format") else node.items()
+
+
 _KEYWORDS: Final[dict[str, _Keyword]] = {
     **Draft202012Validator.VALIDATORS,
     "additionalProperties": _additional_properties,
     "enum": _enum,
     "exclusiveMaximum": _bound(operator.lt, "greater than or equal to the maximum"),
     "exclusiveMinimum": _bound(operator.gt, "less than or equal to the minimum"),
+    "format": _format,
     "maximum": _bound(operator.le, "greater than the maximum"),
     "minimum": _bound(operator.ge, "less than the minimum"),
     "multipleOf": _multiple_of,
@@ -197,6 +209,9 @@ _KEYWORDS: Final[dict[str, _Keyword]] = {
     "unevaluatedProperties": _unevaluated_properties,
     "uniqueItems": _unique_items,
 }
-_Validator: Final = validators.extend(  # type: ignore[no-untyped-call]
-    Draft202012Validator, {name: _metered(keyword) for name, keyword in _KEYWORDS.items()}
+_Validator: Final[Any] = validators.create(
+    Draft202012Validator.META_SCHEMA,
+    {name: _metered(keyword) for name, keyword in _KEYWORDS.items()},
+    type_checker=Draft202012Validator.TYPE_CHECKER,
+    applicable_validators=_keywords_of,
 )

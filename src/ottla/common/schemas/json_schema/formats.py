@@ -1,0 +1,43 @@
+"""Checks the text that Ottla makes of a date, a time or a UUID against the `format` of its field.
+
+The caller's own text is not checked, because `format` is only an annotation to many programs. But the caller never
+sees the text that Ottla makes, and so cannot notice that a `datetime` without a zone is no valid `date-time`.
+"""
+
+from collections.abc import Mapping
+from datetime import date, time
+from functools import lru_cache
+from typing import Any
+from uuid import UUID
+
+lazy import jsonschema_rs
+
+
+class ConvertedText(str):
+    """The text that Ottla has made of a value."""
+
+    has_missed_a_format = False
+
+    def fits(self, format_name: str) -> bool:
+        """Return whether the text has this format. It has any format that the standard does not define."""
+        is_valid = _validator_of(format_name).is_valid(str(self))
+        self.has_missed_a_format |= not is_valid
+        return is_valid
+
+
+def mark_converted(value: Any, document: Any, found: list[ConvertedText]) -> Any:
+    """Return the JSON `document` of `value` with a `ConvertedText` for each conversion, and add those to `found`."""
+    if isinstance(value, date | time | UUID):
+        found.append(ConvertedText(document))
+        return found[-1]
+    if isinstance(value, Mapping):
+        pairs = zip(value.values(), document.items(), strict=False)
+        return {name: mark_converted(item, written, found) for item, (name, written) in pairs}
+    if isinstance(value, list | tuple):
+        return [mark_converted(item, written, found) for item, written in zip(value, document, strict=True)]
+    return document
+
+
+@lru_cache(maxsize=128)
+def _validator_of(format_name: str) -> jsonschema_rs.Validator:
+    return jsonschema_rs.Draft202012Validator({"format": format_name}, validate_formats=True)
