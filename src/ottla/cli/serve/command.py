@@ -238,6 +238,8 @@ async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse
                 port.report_problems()
             if server.failure is not None:
                 server.failure.add_done_callback(lambda _: stopped.set())
+            if options.health_socket:
+                await open_health_socket(options.health_socket, server.readiness_problems, stack)
             await _report_ready_until(stopped, server, options, ports, systemd)
     except PortInUse as error:
         return _fail(f"{error}; --listen HOST:PORT selects another", EXIT_FAILED)
@@ -284,9 +286,6 @@ async def _report_ready_until(
         _log.info("for the web console and metrics, add --http 127.0.0.1:9080")
     if build_kind() == "pure" and sys.platform != "win32":
         _log.info("pure Python build; for a third of the CPU use under heavy load, reinstall with OTTLA_COMPILE=1")
-    health = (
-        await open_health_socket(options.health_socket, server.readiness_problems) if options.health_socket else None
-    )
     systemd.report_started(server.readiness_problems)
     lines = [f"ottla ready on {server.address}", *(line for port in ports for line in port.announce())]
     if options.container is not None:  # last, because programs find the addresses by their position
@@ -295,8 +294,6 @@ async def _report_ready_until(
     await stopped.wait()
     _log.info("stopping")
     systemd.report_stopping()
-    if health is not None:
-        health.close()
 
 
 def _fail(message: str, code: int) -> int:

@@ -10,9 +10,11 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, closing
 from typing import Final
 
 from ottla.cli.common.escaping import escape
+from ottla.common.system.accepting import Acceptor
 
 READY: Final = "ready"
 NOTIFY_TIMEOUT_SECONDS: Final = 5.0
@@ -78,20 +80,25 @@ def status_line(problems: Sequence[str]) -> str:
     return ". ".join(problems) or READY
 
 
-async def open_health_socket(path: str, problems: Callable[[], Sequence[str]]) -> asyncio.Server | None:
-    """Serve the status line on a Unix socket. A failure is logged and returns None: clients are not affected."""
+async def open_health_socket(path: str, problems: Callable[[], Sequence[str]], stack: AsyncExitStack) -> None:
+    """Serve the status line on a Unix socket until `stack` ends. A failure is only logged: clients are not affected."""
+    loop = asyncio.get_running_loop()
 
-    def respond(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(f"{status_line(problems())}\n".encode())
-        writer.close()
+    async def respond(connection: socket.socket) -> None:
+        with connection:
+            await loop.sock_sendall(connection, f"{status_line(problems())}\n".encode())
 
     try:
         if sys.platform == "win32":
             raise OSError(_NO_UNIX_SOCKETS)
-        return await asyncio.start_unix_server(respond, path)
+        # The loop's server accepts nothing. It replaces the file of a killed broker, and removes its own at the end.
+        server = stack.enter_context(
+            closing(await loop.create_unix_server(asyncio.Protocol, path, start_serving=False))
+        )
+        acceptor = stack.enter_context(closing(Acceptor([bound.dup() for bound in server.sockets], respond)))
+        acceptor.start(socket.SOMAXCONN)
     except OSError as error:
         _log.error("cannot open the health socket; health checks will fail", extra={"path": path, "error": str(error)})
-        return None
 
 
 async def read_health_socket(path: str) -> str:

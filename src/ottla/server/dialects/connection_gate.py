@@ -256,7 +256,7 @@ class ConnectionGate:
 
 
 def check_descriptors() -> list[Problem]:
-    """A check for `Health`. The event loop drops new connections silently in this state."""
+    """A check for `Health`. New connections wait in this state, and no file can be opened."""
     if has_free_descriptor():
         return []
     message = (

@@ -9,11 +9,13 @@ import errno
 import logging
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from typing import Final, NamedTuple, Self
 
 from ottla.common.clock import Clock, Timer, Timers
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.values import Value
+from ottla.common.system.accepting import Acceptor
 from ottla.common.system.addresses import IPV6_LOOPBACK
 from ottla.common.system.system import allow_rebinding
 from ottla.server.broker.runtime.response_memory import ResponseMemory
@@ -173,7 +175,7 @@ class ProtocolListener:
         self._offload = offload
         self._clock = clock
         self._socket_settings = sockets
-        self._server: asyncio.Server | None = None
+        self._acceptor: Acceptor | None = None
         self._connections: dict[Stream, AcceptedConnection] = {}  # in order of arrival
         self._all_closed = asyncio.Event()
         self._all_closed.set()
@@ -204,18 +206,12 @@ class ProtocolListener:
 
     async def bind(self, host: str, port: int) -> None:
         """Bind without accepting connections, and set `host` and `port` to the bound address. Raises `OSError`."""
-        loop = asyncio.get_running_loop()
-        backlog = self._socket_settings.backlog
         bound = _bind_address(host, port)
-        if bound is not None:
-            self._server = await loop.create_server(self._new_stream, sock=bound, backlog=backlog, start_serving=False)
-        else:
-            self._server = await loop.create_server(
-                self._new_stream, host or None, port, backlog=backlog, start_serving=False
-            )
-        for listening in self._server.sockets:
+        sockets = await _bind_name(host, port) if bound is None else [bound]
+        self._acceptor = Acceptor(sockets, self.adopt)
+        for listening in sockets:
             _set_options(listening, self._socket_settings)
-        self.host, self.port = self._server.sockets[0].getsockname()[:2]
+        self.host, self.port = sockets[0].getsockname()[:2]
 
     async def bind_ipv6_twin(self) -> ProtocolListener | None:
         """Return a duplicate that is bound to ::1 at the same port, or None if the machine lacks that address.
@@ -234,30 +230,17 @@ class ProtocolListener:
 
     async def start(self) -> None:
         """Start accepting connections. Raises `OSError` if another process listens on the port."""
-        assert self._server is not None
-        for bound in self._server.sockets:
-            # Two processes can bind one port until either listens, and uvloop discards the error of its own listen().
-            with socket.fromfd(bound.fileno(), bound.family, bound.type) as duplicate:
-                duplicate.listen(self._socket_settings.backlog)
-        await self._server.start_serving()
+        assert self._acceptor is not None
+        self._acceptor.start(self._socket_settings.backlog)
 
     async def adopt(self, connection: socket.socket) -> None:
-        """Serve a connection that an earlier listener has accepted. A test broker does so after a reset."""
+        """Serve an accepted connection. After a reset, a test broker passes those of its earlier listener."""
         await asyncio.get_running_loop().connect_accepted_socket(self._new_stream, connection)
 
     def stop_accepting(self) -> None:
-        """Accept no further connections. The listening sockets are closed when `drain` or `abort` returns."""
-        server = self._server
-        if server is None:
-            return
-        loop = server.get_loop()
-        if isinstance(loop, asyncio.SelectorEventLoop):
-            # This loop sets up an accepted socket in its next iteration, and leaks it if the server is closed by then.
-            for bound in server.sockets:
-                loop.remove_reader(bound.fileno())
-            loop.call_soon(server.close)
-        else:
-            server.close()
+        """Close the listening sockets."""
+        if self._acceptor is not None:
+            self._acceptor.close()
 
     async def drain(self, seconds: float) -> None:
         """Let sessions finish their pending requests, and abort those that take longer than `seconds`."""
@@ -293,7 +276,11 @@ class ProtocolListener:
         return Stream(self._on_accepted, self._on_closed, self._offload, self._clock, self._memory, self._responses)
 
     def _on_accepted(self, stream: Stream, transport: asyncio.Transport) -> None:
-        host, port = (transport.get_extra_info("peername") or ("", 0))[:2]
+        address = transport.get_extra_info("peername")
+        if address is None:  # the client has reset the connection, so no ACL or limit could be applied to its host
+            stream.abort()
+            return
+        host, port = address[:2]
         connection = self._connections[stream] = AcceptedConnection(self, stream, self.client_host or host, port)
         self._all_closed.clear()
         self._gate.arrive(connection)
@@ -322,6 +309,13 @@ def _set_options(bound: socket.socket, settings: SocketSettings) -> None:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, settings.send_buffer)
     if settings.receive_buffer is not None:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, settings.receive_buffer)
+
+
+async def _bind_name(host: str, port: int) -> list[socket.socket]:
+    """Have the event loop resolve a host name and bind all its addresses. Raises `OSError`."""
+    server = await asyncio.get_running_loop().create_server(asyncio.Protocol, host or None, port, start_serving=False)
+    with closing(server):
+        return [bound.dup() for bound in server.sockets]
 
 
 def _bind_address(host: str, port: int) -> socket.socket | None:
