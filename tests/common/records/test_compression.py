@@ -74,6 +74,14 @@ def test_codecs_have_the_names_of_settings() -> None:
     assert [Codec.named(name) for name in names] == [0, 0, 1, 2, 3, 4]
 
 
+@pytest.mark.parametrize("data", [b"", b"tiny", TEXT], ids=len)
+def test_a_zstd_frame_states_its_size(data: bytes) -> None:
+    packed = deflate(Codec.ZSTD, data)
+
+    assert zstd.get_frame_info(packed).decompressed_size == len(data)
+    assert zstandard.decompress(packed) == data  # which fails without the size
+
+
 def test_gzip_members_are_read_one_after_the_other() -> None:
     packed = gzip.compress(b"one") + zlib.compress(b"two", wbits=31)
 

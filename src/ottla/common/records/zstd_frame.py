@@ -16,9 +16,11 @@ _BUFFER_FULL: Final = "failed to write whole buffer"
 
 
 def deflate_zstd(data: bytes | bytearray | memoryview, level: int) -> bytes:
-    """Compress `data` as one frame. Flushing before the end makes the bytes identical to Kafka's."""
-    compressor = zstd.ZstdCompressor(level)
-    return compressor.compress(data, zstd.ZstdCompressor.FLUSH_BLOCK) + compressor.flush()
+    """Compress `data` as one frame that states its size, unlike those of Kafka's Java client.
+
+    Without the size, zstd sets up its largest tables even for a tiny batch, and some readers cannot size their buffer.
+    """
+    return zstd.compress(data, level)
 
 
 def inflate_zstd(data: memoryview, limit_bytes: int) -> bytes:
