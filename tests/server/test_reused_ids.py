@@ -45,6 +45,7 @@ def test_a_broker_that_serves_the_registry_keeps_its_topic(tmp_path):
         broker.api.register("pay-value", {"schema": '"string"'})
         with pytest.raises(PolicyViolation, match="restart the broker without its registry"):
             admin.delete_topic("_schemas")
-        admin.alter_configs({ConfigResource.topic("_schemas"): {"cleanup.policy": "compact,delete"}})
+        with pytest.raises(PolicyViolation, match="must not include delete"):
+            admin.alter_configs({ConfigResource.topic("_schemas"): {"cleanup.policy": "compact,delete"}})
         with pytest.raises(PolicyViolation):
             admin.delete_records({TopicPartition("_schemas", 0): 1})

@@ -52,6 +52,7 @@ class BrokerHost:
         self.error_log = ErrorLog()
         self.disk_faults: list[Fault] = []
         self.registry_faults: list[Fault] = []
+        self._serves_registry = False
         self.disturbances = Disturbances()
         self.consumer_log = ConsumerLog()
         self.last_subscriptions = LastSubscriptions()
@@ -115,6 +116,7 @@ class BrokerHost:
             self.topology.ports[node_id, for_clients.name] = port
         server = ControlledServer(config, self.clock, disk, self.topology, self._cap, self._reserved_ports)
         server.error_log = self.error_log
+        server.serves_registry = self._serves_registry
         if self.fixed_ports and for_clients.host in (IPV4_LOOPBACK, "0.0.0.0"):
             server.localhost_listener = for_clients.name
         server.timers.stalls.is_logged = False
@@ -174,6 +176,7 @@ class BrokerHost:
         """Give up the ports of a stopped server."""
         self._reserved_ports.release()
         self._listeners = []
+        self._serves_registry = False
         self.positions.clear()
         self.consumer_log.clear()
         self.last_subscriptions.clear()
@@ -192,6 +195,10 @@ class BrokerHost:
         self.disturbances.arm(self.disturbances.armed)
         self.warning_log.lines.clear()
         self.topology.reset()
+
+    def note_registry(self) -> None:
+        """Have the running server and all later ones protect the registry's topic, as `ottla serve --registry` does."""
+        self._serves_registry = self.server.broker.metadata.serves_registry = True
 
     def intercept(self, interceptor: Interceptor) -> None:
         """Attach an interceptor to the current and all later servers, unless it is attached already."""

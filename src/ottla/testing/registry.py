@@ -47,6 +47,7 @@ class RegistryHost:
         self._thread = BrokerThread()
         self._generation = 0
         self._thread.run(self._start())
+        host.note_registry()
 
     def reset(self) -> None:
         """Forget what was read, because the broker's data has been replaced. Call it with the host's lock."""

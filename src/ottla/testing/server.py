@@ -48,6 +48,8 @@ class ControlledServer(Server):
         """Records refused logins and idle connections, which no interceptor sees. Set it before `start`."""
         self.localhost_listener: str | None = None
         """The name of an IPv4 listener that clients know as `localhost`. Set it before `start`."""
+        self.serves_registry = False
+        """Set it before `start`."""
 
     async def start(self) -> None:
         await super().start()
@@ -57,6 +59,7 @@ class ControlledServer(Server):
 
     async def _open(self) -> None:
         await super()._open()
+        self.broker.metadata.serves_registry |= self.serves_registry
         if self._cap is not None:
             self._cap.install(self._find_router())
         if self._topology.count > 1:

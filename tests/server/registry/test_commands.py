@@ -34,9 +34,9 @@ def test_invalid_options_are_usage_errors(broker, capsys, flags, text):
     assert (code, text in message) == (2, True), message
 
 
-def test_an_unsuitable_topic_fails_startup(broker, capsys):
-    broker.create_topic("_schemas")
-    code, message = run(capsys, "-b", broker.address)
+def test_an_unsuitable_topic_fails_startup(ottla_broker, capsys):
+    ottla_broker.create_topic("_schemas")
+    code, message = run(capsys, "-b", ottla_broker.address)
     assert (code, "cleanup.policy=compact" in message) == (1, True), message
 
 

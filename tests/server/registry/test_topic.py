@@ -13,12 +13,12 @@ import pytest
 
 from ottla.client.admin.admin import Admin as AsyncAdmin
 from ottla.client.admin.configs import ConfigResource
-from ottla.client.sync import Admin
 from ottla.server.registry.app import Registry
 from ottla.server.registry.storage.kafka_topic import KafkaTopic
+from ottla.testing import EmbeddedBroker
 from tests.server.registry.topics import compact
 from tests.support.polling import until, wait_until
-from tests.support.registry import CITY, CITY_WITH_DEFAULT, WEIGHT, avro, json_schema, protobuf
+from tests.support.registry import CITY, CITY_WITH_DEFAULT, WEIGHT, Api, avro, json_schema, protobuf
 
 GOLDEN = Path(__file__).parents[2] / "golden/registry"
 COMPACTED = {"cleanup.policy": "compact"}
@@ -146,15 +146,16 @@ def test_deletions_and_ids_survive_compaction(api, broker):
     ("partitions", "policy", "text"),
     [(1, "delete", "policy=delete"), (1, "compact,delete", "policy=compact,delete"), (2, "compact", "2 partitions")],
 )
-def test_a_topic_that_could_lose_schemas_is_refused(api, broker, partitions, policy, text):
-    broker.create_topic("_schemas", partitions, configs={"cleanup.policy": policy})
-    assert api.error("POST", "/subjects/s/versions", avro("R"), saying=text) == 50001
-    with Admin(broker.address) as admin:
-        admin.delete_topic("_schemas")
-    assert api.register("s", avro("R")) == 1
+def test_a_topic_that_could_lose_schemas_is_refused(partitions, policy, text):
+    with EmbeddedBroker() as broker:  # once its registry runs, a broker refuses such a policy
+        broker.create_topic("_schemas", partitions, configs={"cleanup.policy": policy})
+        api = Api(broker.registry_url)
+        assert api.error("POST", "/subjects/s/versions", avro("R"), saying=text) == 50001
+        broker.reset()
+        assert api.register("s", avro("R")) == 1
 
 
-def test_a_harmful_change_of_the_topic_is_logged_without_a_request(api, broker, caplog):
+def test_a_harmful_change_of_the_topic_is_logged_without_a_request(caplog):
     async def test():
         async with AsyncAdmin(broker.address) as admin, aclosing(Registry(KafkaTopic(admin))) as registry:
             await registry.store.catch_up()
@@ -163,8 +164,9 @@ def test_a_harmful_change_of_the_topic_is_logged_without_a_request(api, broker, 
             await until(lambda: "cleanup.policy=delete" in caplog.text)
             following.cancel()
 
-    api.register("s", avro("R"))
-    asyncio.run(test())
+    with EmbeddedBroker() as broker:
+        load(broker, "written.txt")
+        asyncio.run(test())
 
 
 def test_a_schema_above_the_topics_limit_is_refused(api, broker):

@@ -8,6 +8,7 @@ from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import PolicyViolation
+from ottla.model import TopicPartition
 from ottla.testing import EmbeddedBroker
 from ottla.toolkit.mirror.settings import copy_settings, failures_of
 from ottla.toolkit.mirror.side import Side
@@ -118,3 +119,19 @@ def test_a_promoted_standby_keeps_records_until_their_required_group_has_read_th
     commit(orders.target, "billing", len(values(orders.source)))
     orders.target.advance(DAY)
     assert values(orders.target) == []
+
+
+def test_a_target_with_a_registry_follows_the_policy_and_the_log_start_of_the_sources_schemas(pair):
+    schemas = TopicPartition("_schemas", 0)
+    assert pair.target.registry_url
+    pair.source.create_topic("_schemas", 1)
+    for value in "abc":
+        pair.source.produce("_schemas", value, key=value)
+    pair.copy()
+    with sync.Admin(pair.source.address) as admin:
+        admin.alter_configs({ConfigResource.topic("_schemas"): {"cleanup.policy": "compact,delete"}})
+        admin.delete_records({schemas: 2})
+    pair.source.produce("_schemas", "d", key="d")
+    pair.copy()
+    assert settings(pair.target, "_schemas")["cleanup.policy"] == "compact,delete"
+    assert values(pair.target, "_schemas") == values(pair.source, "_schemas")

@@ -4,7 +4,7 @@ from typing import Final, NamedTuple
 
 lazy from ottla.common.config.broker_config import BrokerConfig
 lazy from ottla.common.config.log_config import LogConfig
-lazy from ottla.model import TopicPartition
+lazy from ottla.model import SCHEMAS_TOPIC, TopicPartition
 
 SINGLE_CAP: Final = "ottla.log.max.total.bytes"
 CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"
@@ -58,7 +58,8 @@ class CapSettings(NamedTuple):
 
 def may_delete_early(partition: TopicPartition, config: LogConfig) -> bool:
     """Return whether the policy `delete` may delete records of a log before their retention ends."""
-    return config.cleanup_policy == {"delete"} and not config.ottla_mirror and not partition.topic.startswith("__")
+    is_internal = partition.topic.startswith("__") or partition.topic == SCHEMAS_TOPIC
+    return config.cleanup_policy == {"delete"} and not config.ottla_mirror and not is_internal
 
 
 def keeps_for_ever(partition: TopicPartition, config: LogConfig) -> bool:

@@ -321,11 +321,11 @@ class Broker:
 
     def check_deletable(self, topic: str) -> None:
         """Raise `PolicyViolation` if no client may delete this topic or its records."""
-        if topic == SCHEMAS_TOPIC and self.config.text("ottla.registry.address"):
+        if topic == SCHEMAS_TOPIC and self.metadata.serves_registry:
             raise PolicyViolation(
                 f"{topic} holds the schemas of this broker's registry. Without them, their ids would be given to other "
                 "schemas, and old records would be decoded wrongly. To delete them anyway, restart the broker without "
-                "its registry first."
+                "its registry first, or call reset() on a test broker."
             )
 
     # -- records --------------------------------------------------------------------------------------------------

@@ -18,7 +18,7 @@ STATE = state_of(
 
 def decide(*alterations: ConfigAlteration) -> tuple[list[tuple[str, str | None]], list[str | None]]:
     """The changed settings (or the kind of another record), and the errors."""
-    decision = decide_alter_configs(STATE, alterations, config(node_id="1"))
+    decision = decide_alter_configs(STATE, alterations, config(node_id="1"), lambda *_: None)
     changes = [
         (record.name, record.value) if isinstance(record, ConfigRecord) else (type(record).__name__, None)
         for record in decision.records
@@ -75,7 +75,7 @@ def test_a_failed_resource_does_not_affect_the_others() -> None:
 @pytest.mark.parametrize(("resource_type", "name", "cleared"), [(TOPIC, "t", "t"), (BROKER, "", "")])
 def test_changing_min_insync_replicas_clears_eligible_leaders(resource_type: int, name: str, cleared: str) -> None:
     alteration = ConfigAlteration(resource_type, name, [("min.insync.replicas", SET, "2")])
-    records = decide_alter_configs(STATE, [alteration], config(node_id="1")).records
+    records = decide_alter_configs(STATE, [alteration], config(node_id="1"), lambda *_: None).records
     assert records[-1] == ClearElrRecord(topic_name=cleared)
 
 

@@ -24,7 +24,7 @@ PLACEMENT = TopicPlacement(num_partitions=2, replication_factor=1, directory_id=
 NEW_ID = topic_id(77)
 
 
-def accept(configs: Mapping[str, str]) -> None:
+def accept(name: str, configs: Mapping[str, str]) -> None:
     """Topic settings are validated in `common/config/`, and tested there."""
 
 

@@ -74,7 +74,7 @@ class Cluster:
 
     def create(self, partitions, replication_factor=1):
         topics = [TopicSpec(f"t{len(self.view.topic_names())}", partitions, replication_factor)]
-        hooks = {"check_configs": lambda _: None, "new_topic_id": lambda: uuid4().bytes}
+        hooks = {"check_configs": lambda *_: None, "new_topic_id": lambda: uuid4().bytes}
         self.apply(decide_create_topics(self.view, topics, TopicPlacement(1, 1, bytes(16)), **hooks))
 
     def reassign(self, replicas):

@@ -252,6 +252,19 @@ async def test_retention_by_size_and_age_empties_the_store(cluster):
 
 
 @on_loop
+async def test_retention_spares_the_registrys_topic(cluster):
+    schemas = TP._replace(topic="_schemas")
+    cluster.config = LogConfig(retention_bytes=1)
+    node = await cluster.start(schemas)
+    for value in (b"0", b"1", b"2"):
+        await node.seal(schemas)
+        await node.write(value, partition=schemas)
+    cluster.clock.advance(8 * DAY)
+    await node.jobs.apply_retention()
+    assert node.log.offsets(schemas).log_start_offset == 0
+
+
+@on_loop
 async def test_compaction_drops_old_values_aborted_records_and_later_tombstones(cluster):
     cluster.config = COMPACTED
     node = await cluster.start(TP)

@@ -66,6 +66,13 @@ def test_a_group_is_named_only_if_its_progress_would_make_room():
     assert by_default([log(A, range(1, 13), REQUIRED._replace(retention_ms=1))], 1000).holders["a"].groups == ("g",)
 
 
+@pytest.mark.parametrize("config", [PLAIN, LogConfig(retention_ms=1)])
+def test_no_policy_takes_records_from_the_registrys_topic(config):
+    logs = [log(TopicPartition("_schemas", 0), range(1, 7), config), log(A, range(7, 13))]
+    choice = under_delete(logs, 1000)
+    assert (choice.ends, choice.expired) == ({A: 20}, set())
+
+
 def test_internal_topics_and_mirrors_are_never_refused():
     logs = [log(TopicPartition(SHARE_GROUP_STATE_TOPIC, 0), range(1, 13)), log(A, range(1, 13), MIRROR)]
     choice = by_default(logs, 1000)

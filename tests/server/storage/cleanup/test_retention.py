@@ -19,16 +19,28 @@ def segments(*ages_ms: int, size_bytes: int = 100, modified_ms: int = NOW_MS) ->
 
 
 def expired(
-    found: list[SegmentInfo], config: LogConfig = CONFIG, *, start: int = 0, high_watermark: int | None = None
+    found: list[SegmentInfo],
+    config: LogConfig = CONFIG,
+    *,
+    start: int = 0,
+    high_watermark: int | None = None,
+    topic: str = "t",
 ) -> Expired:
     end = found[-1].end_offset if high_watermark is None else high_watermark
-    return find_expired(found, config, log_start_offset=start, high_watermark=end, now_ms=NOW_MS, finished_offset=0)
+    return find_expired(
+        found, config, topic=topic, log_start_offset=start, high_watermark=end, now_ms=NOW_MS, finished_offset=0
+    )
 
 
 def test_only_segments_strictly_older_than_retention_ms_expire() -> None:
     """KAFKA-20091 (records of exactly the age)."""
     assert expired(segments(1_001, 1_000, 0)) == (1, "retention.ms")
     assert expired(segments(1_000, 1_000)) == (0, "")
+
+
+def test_the_registrys_topic_loses_only_what_is_below_its_log_start() -> None:
+    config = CONFIG._replace(retention_bytes=0)
+    assert expired(segments(2_000, 2_000, 2_000), config, start=10, topic="_schemas") == (1, "log start offset")
 
 
 def test_a_young_segment_protects_older_ones_after_it() -> None:

@@ -5,7 +5,7 @@ records. Each resource succeeds or fails independently.
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from ottla.common.config.alter import (
@@ -50,10 +50,12 @@ class ConfigAlteration(NamedTuple):
 
 
 type AlterConfigsResults = Sequence[KafkaError | None]
+type CheckPolicy = Callable[[str, Mapping[str, str]], None]
+"""Gets a topic's name and all its new settings, and raises if the topic may not have that `cleanup.policy`."""
 
 
 def decide_alter_configs(
-    view: MetadataView, alterations: Sequence[ConfigAlteration], config: BrokerConfig
+    view: MetadataView, alterations: Sequence[ConfigAlteration], config: BrokerConfig, check_policy: CheckPolicy
 ) -> Decision[AlterConfigsResults]:
     """Return the records and one result per alteration, in order, None for success."""
     times = Counter((alteration.resource_type, alteration.name) for alteration in alterations)
@@ -63,7 +65,7 @@ def decide_alter_configs(
         try:
             if times[alteration.resource_type, alteration.name] > 1:
                 raise InvalidRequest("The request names this resource more than once.")
-            records += _alter(view, alteration, config)
+            records += _alter(view, alteration, config, check_policy)
         except KafkaError as error:
             results.append(error)
         else:
@@ -71,7 +73,9 @@ def decide_alter_configs(
     return Decision(records, results)
 
 
-def _alter(view: MetadataView, alteration: ConfigAlteration, config: BrokerConfig) -> list[MetadataRecord]:
+def _alter(
+    view: MetadataView, alteration: ConfigAlteration, config: BrokerConfig, check_policy: CheckPolicy
+) -> list[MetadataRecord]:
     resource = check_resource(alteration.resource_type, alteration.name, view.node_id)
     current = view.configs(resource.type, resource.name)
     changes = _changed_values(current, resource, alteration)
@@ -82,6 +86,8 @@ def _alter(view: MetadataView, alteration: ConfigAlteration, config: BrokerConfi
         _check_security(view, resource, changes, config)
     if resource.type is ResourceType.TOPIC and view.topic(resource.name) is None:
         raise UnknownTopicOrPartition(f"The topic '{resource.name}' does not exist.")
+    if resource.type is ResourceType.TOPIC and "cleanup.policy" in changes:
+        check_policy(resource.name, {key: text for key, text in {**current, **changes}.items() if text is not None})
     records = config_records(resource.type, resource.name, changes)
     if MIN_INSYNC_REPLICAS in changes and view.features.get(ELIGIBLE_LEADER_REPLICAS, 0) > 0:
         records += _clear_eligible_leaders(resource, changes)

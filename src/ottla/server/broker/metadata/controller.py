@@ -14,8 +14,8 @@ from ottla.common.config.current_config import CurrentConfig
 from ottla.common.config.resource_type import ResourceType
 from ottla.common.config.topic_settings import validate_topic_configs
 from ottla.common.protocol.primitives import DecodeError
-from ottla.errors import KafkaError
-from ottla.model import METADATA_TOPIC_ID, ZERO_TOPIC_ID, TopicId, TopicPartition, format_uuid
+from ottla.errors import KafkaError, PolicyViolation
+from ottla.model import METADATA_TOPIC_ID, SCHEMAS_TOPIC, ZERO_TOPIC_ID, TopicId, TopicPartition, format_uuid
 from ottla.server.broker.metadata.auto_create import topic_to_create
 from ottla.server.broker.metadata.create_topics import (
     CreateTopicsResults,
@@ -113,6 +113,8 @@ class MetadataController(ABC):
         self._producer_ids_ticket: Ticket | None = None
         self.is_read_only = False
         """Whether changes requested by clients are rejected. The broker's own records are still appended."""
+        self.serves_registry = bool(config.text("ottla.registry.address"))
+        """Whether the registry's topic is protected from clients. A test broker sets it when its registry starts."""
 
     @property
     def view(self) -> MetadataView:
@@ -245,8 +247,19 @@ class MetadataController(ABC):
             companions=companions,
         )
 
-    def _check_new_topic_configs(self, configs: Mapping[str, str]) -> None:
+    def _check_new_topic_configs(self, name: str, configs: Mapping[str, str]) -> None:
         validate_topic_configs(configs)
+        self._check_policy(name, configs)
+
+    def _check_policy(self, name: str, configs: Mapping[str, str]) -> None:
+        if name != SCHEMAS_TOPIC or not self.serves_registry:
+            return
+        config = self.settings.log_config(configs)
+        if "delete" in config.cleanup_policy and not config.ottla_mirror:  # a mirror takes its source's settings
+            raise PolicyViolation(
+                f"{name} holds the schemas of this broker's registry, so its cleanup.policy must not include delete. "
+                "Set cleanup.policy=compact in the same request, or leave this topic out."
+            )
 
     def auto_create_topics_in_steps(self, names: Iterable[str]) -> Steps[Committed[CreateTopicsResults]]:
         """Create missing topics with the configured defaults. Errors are reported per topic."""
@@ -324,7 +337,8 @@ class MetadataController(ABC):
     ) -> Steps[Committed[AlterConfigsResults]]:
         """Change settings of topics, brokers, groups and client metrics."""
         return self.change(
-            lambda: decide_alter_configs(self._state, alterations, self.settings.values), validate_only=validate_only
+            lambda: decide_alter_configs(self._state, alterations, self.settings.values, self._check_policy),
+            validate_only=validate_only,
         )
 
     def reassign_partitions(

@@ -78,7 +78,7 @@ def decide_create_topics(
     topics: Sequence[TopicSpec],
     placement: TopicPlacement,
     *,
-    check_configs: Callable[[Mapping[str, str]], None],
+    check_configs: Callable[[str, Mapping[str, str]], None],
     new_topic_id: Callable[[], TopicId],
     companions: Container[str] = (),
 ) -> Decision[CreateTopicsResults]:
@@ -178,13 +178,13 @@ def _new_partitions(topic: TopicSpec, placement: TopicPlacement, candidates: Can
     ]
 
 
-def _new_configs(topic: TopicSpec, check_configs: Callable[[Mapping[str, str]], None]) -> dict[str, str]:
+def _new_configs(topic: TopicSpec, check_configs: Callable[[str, Mapping[str, str]], None]) -> dict[str, str]:
     configs: dict[str, str] = {}
     for key, value in topic.configs:
         if value is None:
             raise InvalidConfig(f"The setting {key} has no value.")
         configs[key] = stored_form(key, value)  # the last one wins, as in Kafka
-    check_configs(configs)
+    check_configs(topic.name, configs)
     check_group_count(None, configs.get(REQUIRED_GROUPS))
     return configs
 

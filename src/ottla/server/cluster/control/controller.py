@@ -86,8 +86,8 @@ class SharedController(MetadataController):
     def persist_deletions(self) -> None:
         """Do nothing: in a cluster a change is replayed only once it is committed."""
 
-    def _check_new_topic_configs(self, configs: Mapping[str, str]) -> None:
-        super()._check_new_topic_configs(configs)
+    def _check_new_topic_configs(self, name: str, configs: Mapping[str, str]) -> None:
+        super()._check_new_topic_configs(name, configs)
         if self.settings.log_config(configs).is_jafka:
             raise InvalidConfig("A cluster cannot store topics with ottla.format=jafka.")
 

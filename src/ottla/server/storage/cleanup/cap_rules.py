@@ -10,7 +10,7 @@ with `retention.ms=-1`. A position that cannot be found out counts as 0, so that
 * *Kept* segments have a record that the cap must not delete, and their topic's producers can be refused.
 * *Ordinary* segments may be deleted. They exist only under `delete`.
 * *Exempt* segments count toward the total, but the cap can do nothing about them: those of internal topics, of
-  mirrors, and in Jafka's format. Under `delete`, so are the unprotected segments of compacted topics.
+  mirrors, and in Jafka's format. Under `delete`, so are the unprotected segments of compacted topics and `_schemas`.
 
 If the logs exceed the cap, `decide` takes two steps:
 
@@ -248,6 +248,7 @@ def _divide(log: LogFacts, cap: CapSettings, now_ms: int, pauses: Sequence[Pause
         find_expired,
         log.segments,
         log.config,
+        topic=log.partition.topic,
         log_start_offset=log.offsets.start,
         high_watermark=log.offsets.stop,
         now_ms=now_ms,

@@ -7,6 +7,8 @@
    only inherits from the broker spares what a required group has not finished.
 3. With `delete`: segments strictly older than `retention.ms`, which all required groups have finished.
 
+Rules 2 and 3 never apply to `_schemas`, whatever its settings, because a registry would give the lost ids out again.
+
 Nothing at or above the high watermark is deleted. If the active segment expires, the log rolls first.
 
 The time between a backup and its restore does not count (`common/system/pauses.py`).
@@ -33,7 +35,7 @@ from ottla.common.config.log_config import LogConfig
 from ottla.common.health.health import Problem, ProblemKind
 from ottla.common.system.pauses import Pause, extend_retention
 from ottla.errors import KafkaError, KafkaStorageError, UnknownTopicOrPartition
-from ottla.model import NO_TIMESTAMP_MS, TopicPartition
+from ottla.model import NO_TIMESTAMP_MS, SCHEMAS_TOPIC, TopicPartition
 from ottla.server.storage.background_tasks import BackgroundTasks
 from ottla.server.storage.flush.failure_marker import write_file_again
 from ottla.server.storage.fs.delayed_delete import DeletionQueue
@@ -89,6 +91,7 @@ def find_expired(
     segments: Sequence[SegmentInfo],
     config: LogConfig,
     *,
+    topic: str,
     log_start_offset: int,
     high_watermark: int,
     now_ms: int,
@@ -106,7 +109,7 @@ def find_expired(
     count, reason = 0, ""
     while count < len(segments) - 1 and segments[count].end_offset <= log_start_offset:
         count, reason = count + 1, "log start offset"
-    if "delete" not in config.cleanup_policy:
+    if "delete" not in config.cleanup_policy or topic == SCHEMAS_TOPIC:
         return Expired(_stop_before_loss(count, before_losses), reason)
     deletable = count + _count_deletable(segments[count:], high_watermark)
     finished = deletable
@@ -137,6 +140,7 @@ def find_expired_in(log: PartitionLog, segments: Sequence[SegmentInfo], now_ms: 
     return find_expired(
         segments,
         log.config,
+        topic=log.partition.topic,
         log_start_offset=log.log_start_offset,
         high_watermark=log.high_watermark,
         now_ms=now_ms,
@@ -396,6 +400,7 @@ class RetentionManager:
         return find_expired(
             infos,
             target.config,
+            topic=target.partition.topic,
             log_start_offset=start,
             high_watermark=end,
             now_ms=now_ms,
