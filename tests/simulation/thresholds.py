@@ -57,6 +57,7 @@ THRESHOLDS = {
 IMPLIED = {
     "server.broker.runtime.shards.RECORDS_PER_STEP": ("server.broker.groups.modern.targets.MAX_INLINE_SIZE", 0),
     "server.broker.runtime.waiting.TASKS_PER_STEP": ("server.broker.groups.modern.targets.START_DELAY_MS", 3_000),
+    "server.broker.transactions.participant.PARTITIONS_PER_STEP": ("common.records.validation._QUICK_REBUILD_BYTES", 0),
     "server.storage.log.resume_points.INTERVAL_BYTES": (
         "server.storage.log.resume_points._INTERVAL_BYTES_PER_PRODUCER",
         100,

@@ -12,8 +12,8 @@ from ottla.server.server import Server, StartError
 from ottla.server.web.link import Calls
 from ottla.server.web.listening import CannotListen, listen, url_of
 from ottla.server.web.supervisor import supervise
+lazy from ottla.server.broker.runtime.work_queue import WorkQueue
 lazy from ottla.server.dialects.certificate_watch import CertificateWatch
-lazy from ottla.server.dialects.work_queue import WorkQueue
 lazy from ottla.server.web.tls import server_tls, tls_properties
 
 if TYPE_CHECKING:

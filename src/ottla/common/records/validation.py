@@ -50,6 +50,7 @@ from ottla.common.records.cursor import RecordCursor, records_without_headers
 from ottla.common.records.legacy import split_any
 from ottla.common.records.record import RecordWalk, walk_records
 from ottla.common.records.rules import ProduceRules, check_each_record
+from ottla.common.system.system import share_gil
 from ottla.errors import (
     CorruptMessage,
     DecompressionLimitExceeded,
@@ -66,6 +67,8 @@ _NONE: Final = 0
 _ZSTD: Final = 4
 _SMALL_BATCH_BYTES: Final = 2048
 """Copying this much costs no more than looking at the codec first."""
+_QUICK_REBUILD_BYTES = 1024  # not `Final`: the simulation lowers it
+"""Even the highest levels compress this much within a few milliseconds."""
 _CRC: Final = struct.Struct(">I")
 _ATTRIBUTES: Final = struct.Struct(">h")
 _TIMESTAMP: Final = struct.Struct(">q")
@@ -119,6 +122,21 @@ class ValidatedBatch:
         self.is_control = attributes & CONTROL_BIT != 0
         self.log_append_time_ms = log_append_time_ms
         self.is_rebuilt = is_rebuilt
+
+    def renew_append_time(self, now_ms: i64) -> None:
+        """Under LogAppendTime, replace the time of the validation, so that the log's times do not run backwards."""
+        if self.log_append_time_ms != NO_TIMESTAMP_MS:
+            self.log_append_time_ms = now_ms
+            self.max_timestamp_ms = now_ms
+            _set_max_timestamp(self.buffer, now_ms)
+
+
+def is_slow_to_validate(records: memoryview, rules: ProduceRules) -> bool:
+    """Return whether `validate_produced` would change the batch's codec, and the batch may have many bytes."""
+    if rules.codec is None or len(records) < HEADER_BYTES:
+        return False
+    source = records[ATTRIBUTES_AT + 1] & CODEC_BITS
+    return source != rules.codec and (source != _NONE or len(records) > _QUICK_REBUILD_BYTES)
 
 
 def has_transactional_batch(records: bytes | bytearray | memoryview) -> bool:
@@ -300,8 +318,7 @@ def _finish_in_place(
         wanted = TIMESTAMP_TYPE_BIT if rules.is_append_time else 0
         attributes = attributes & KNOWN_ATTRIBUTE_BITS & ~TIMESTAMP_TYPE_BIT | wanted
         _ATTRIBUTES.pack_into(view, ATTRIBUTES_AT, attributes)
-        _TIMESTAMP.pack_into(view, MAX_TIMESTAMP_AT, max_timestamp)
-        _CRC.pack_into(view, CRC_AT, crc32c(view[ATTRIBUTES_AT:]))
+        _set_max_timestamp(view, max_timestamp)
     return ValidatedBatch(
         view,
         header,
@@ -312,6 +329,12 @@ def _finish_in_place(
         log_append_time_ms=now_ms if rules.is_append_time else NO_TIMESTAMP_MS,
         is_rebuilt=False,
     )
+
+
+def _set_max_timestamp(view: memoryview, timestamp: i64) -> None:
+    """Change the header's maximum timestamp, and compute the checksum again."""
+    _TIMESTAMP.pack_into(view, MAX_TIMESTAMP_AT, timestamp)
+    _CRC.pack_into(view, CRC_AT, crc32c(view[ATTRIBUTES_AT:]))
 
 
 def _check_producer(header: bytes) -> None:
@@ -345,6 +368,7 @@ def _rebuild(payload: bytes, header: bytes, codec: Codec, rules: ProduceRules, n
     max_offset_delta: i64 = 0
     cursor = RecordCursor(RecordBatch(header), payload)
     while cursor.advance():
+        share_gil()  # this may be a thread, for which the event loop would otherwise wait until the last record
         record = cursor.decode()
         if record.timestamp < NO_TIMESTAMP_MS:
             raise InvalidRecord(f"invalid record timestamp {record.timestamp}")

@@ -6,6 +6,7 @@ them run on one event loop and never await; a method that has to wait returns `S
 
 import logging
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -13,6 +14,7 @@ from ottla.common.clock import Clock, Timers
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.health.health import Health, ProblemKind
 from ottla.common.health.retries import TaskRetries
+from ottla.common.records.validation import ValidatedBatch, is_slow_to_validate, validate_produced
 from ottla.common.system.random_ids import random_below, random_uuid
 from ottla.errors import (
     KafkaError,
@@ -48,6 +50,8 @@ from ottla.server.broker.runtime.purgatory import Purgatory
 from ottla.server.broker.runtime.response_memory import ENTRY_BYTES, ResponseMemory
 from ottla.server.broker.runtime.stalls import Stalls
 from ottla.server.broker.runtime.time_slices import Steps, TimeSlices
+from ottla.server.broker.runtime.waiting import Promise
+from ottla.server.broker.runtime.work_queue import WorkQueue
 from ottla.server.broker.security.authorizer import Authorizer
 from ottla.server.broker.topics import Topic, Topics
 from ottla.server.storage_interface import (
@@ -103,6 +107,7 @@ class Broker:
         self.health = Health() if health is None else health
         self._retries = TaskRetries(ProblemKind.METADATA, self.health, timers, clock, _log)
         self.offload = offload
+        self._compressors = WorkQueue(offload, awaited_as=None)
         self.time_slices = TimeSlices(timers, clock, stalls)
         self.heap = HeapTrimmer(timers, clock, offload)
         response_bytes = self.config.integer("ottla.queued.max.response.bytes")
@@ -337,10 +342,12 @@ class Broker:
         *,
         is_zstd_allowed: bool = True,
         inflate_limit: int | None = None,
+        compressed: Future[ValidatedBatch] | None = None,
     ) -> Ticket:
         """Append one produced batch and return the ticket that acks=all waits for. Raises as `Partition.append`.
 
-        `records` is stamped in place and not retained. Also raises `OutOfSpace`.
+        `records` is stamped in place and not retained. Also raises `OutOfSpace`. A batch that `is_slow_to_validate`
+        would stall all clients here, so `compress` it first, or use `append_in_steps`.
         """
         owes_retry = self.expected_retries.includes(partition, records)
         try:
@@ -350,7 +357,11 @@ class Broker:
             if owes_retry:
                 self.expected_retries.check(partition, records, self.clock.wall_ms())
             ticket = partition.append(
-                records, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
+                records,
+                self.clock.wall_ms(),
+                is_zstd_allowed=is_zstd_allowed,
+                inflate_limit=inflate_limit,
+                compressed=compressed,
             )
         except KafkaStorageError:
             self.expected_retries.expect_batch(partition, records)
@@ -361,6 +372,31 @@ class Broker:
         if owes_retry:
             self.expected_retries.resolve(partition, records)
         return ticket
+
+    def compress(self, partition: Partition, records: memoryview) -> Steps[Future[ValidatedBatch]]:
+        """Validate a batch on a thread, and build a copy with the topic's codec. Returns that copy or the error.
+
+        This can take seconds, so `records` must not be borrowed. Afterwards, check again that the partition may be
+        written to, and pass the result to `append` without a yield.
+        """
+        compressed: Promise[Future[ValidatedBatch]] = Promise()
+
+        def resume(outcome: Future[ValidatedBatch]) -> None:
+            if not self.coordinators.is_closed:  # otherwise the clients are gone, and the logs are being closed
+                compressed.resolve(outcome)
+
+        validate = partial(validate_produced, records, partition.rules, self.clock.wall_ms())
+        self._compressors.submit(compressed, validate, resume)
+        return (yield from compressed.wait())
+
+    def append_in_steps(self, partition: Partition, records: memoryview) -> Steps[Ticket]:
+        """Like `append`, but waits for `compress` if that is needed. It does not check a transaction."""
+        if not is_slow_to_validate(records, partition.rules):
+            return self.append(partition, records)
+        compressed = yield from self.compress(partition, records)
+        if self.partition(*partition.topic_partition) is not partition:
+            raise UnknownTopicOrPartition("the topic was deleted while the records were being compressed")
+        return self.append(partition, records, compressed=compressed)
 
     def append_together(
         self, partition: Partition, batches: Sequence[memoryview], *, inflate_limit: int | None = None

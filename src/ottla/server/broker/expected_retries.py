@@ -46,9 +46,9 @@ class ExpectedRetries:
         if len(self._retries) > MAX_ENTRIES:
             del self._retries[next(iter(self._retries))]
 
-    def expect_batch(self, partition: Partition, records: memoryview) -> None:
+    def expect_batch(self, partition: Partition, records: memoryview, expires_ms: int = _NEVER_MS) -> None:
         producer, sequence = _read_producer(records)
-        self.expect(partition.topic_partition, producer, sequence)
+        self.expect(partition.topic_partition, producer, sequence, expires_ms)
 
     def includes(self, partition: Partition, records: memoryview) -> bool:
         """Return whether this batch's producer owes a retry, so that its append needs `check` and `resolve`."""

@@ -71,7 +71,8 @@ class LocalPeers:
 
     def _produce(self, partition: TopicPartition, batch: bytes) -> Steps[int | KafkaError]:
         try:
-            ticket = self._broker.append(self._broker.partition(*partition), memoryview(bytearray(batch)))
+            target = self._broker.partition(*partition)
+            ticket = yield from self._broker.append_in_steps(target, memoryview(bytearray(batch)))
             yield from wait_for(ticket)
         except KafkaError as error:
             return error

@@ -5,6 +5,7 @@ offsets and detects duplicates; `fetch/` handles waiting.
 """
 
 from collections.abc import Sequence
+from concurrent.futures import Future
 from typing import Final
 
 from ottla.common.config.log_config import LogConfig
@@ -210,18 +211,24 @@ class Partition:
         *,
         is_zstd_allowed: bool = True,
         inflate_limit: int | None = None,
+        compressed: Future[ValidatedBatch] | None = None,
     ) -> Ticket:
         """Validate and append one batch. `records` is stamped in place and not retained.
 
-        `inflate_limit` lowers the topic's limit on the decompressed size.
+        `inflate_limit` lowers the topic's limit on the decompressed size. `compressed` is what `Broker.compress` has
+        made of `records`, and takes the place of their validation.
 
         Raises a `KafkaError` for a rejected batch: `RecordValidationFailed` if individual records are invalid.
         """
         if self.mirror is not None:
             raise refuse_write(self.topic_partition.topic)
-        batch = validate_produced(
-            records, self.rules, now_ms, is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
-        )
+        if compressed is None:
+            batch = validate_produced(
+                records, self.rules, now_ms, is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
+            )
+        else:
+            batch = compressed.result()
+            batch.renew_append_time(now_ms)
         ticket = self._log.begin_append(
             self.topic_partition,
             batch.buffer,

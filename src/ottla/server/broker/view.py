@@ -14,7 +14,7 @@ from ottla.server.broker.metadata.controller import MetadataController
 from ottla.server.broker.metadata.image import MetadataView
 from ottla.server.broker.partition import Partition
 from ottla.server.broker.runtime.peer_calls import PeerCalls
-from ottla.server.broker.runtime.time_slices import TimeSlices
+from ottla.server.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.server.broker.topics import Topics
 from ottla.server.storage_interface import Offload, StartOffsetsReply, Ticket
 
@@ -41,6 +41,8 @@ class BrokerView(Protocol):
     def read_start_offsets(self, partitions: Sequence[TopicPartition], done: StartOffsetsReply) -> None: ...
 
     def append(self, partition: Partition, records: memoryview) -> Ticket: ...
+
+    def append_in_steps(self, partition: Partition, records: memoryview) -> Steps[Ticket]: ...
 
     def check_writable(self) -> None: ...
 

@@ -14,8 +14,8 @@ from ottla.common.health.health import Health, Problem, ProblemKind
 from ottla.common.security.tls.server import ServerTls
 from ottla.common.security.tls.stores import KeyStore
 from ottla.common.security.tls.trial import find_defect, find_lost_trust, lacks_name
+from ottla.server.broker.runtime.work_queue import WorkQueue
 from ottla.server.dialects.rejections import Rejections
-from ottla.server.dialects.work_queue import WorkQueue
 
 TRIAL_SECONDS: Final = 60.0
 """How often an unchanged certificate is tried again, because the dates of its chain begin and end."""

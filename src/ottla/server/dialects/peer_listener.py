@@ -22,6 +22,7 @@ from ottla.common.system.addresses import LOCAL_HOSTS
 from ottla.errors import NetworkException
 from ottla.server.broker.broker import Broker
 from ottla.server.broker.runtime.time_slices import Steps
+from ottla.server.broker.runtime.work_queue import WorkQueue
 from ottla.server.cluster.control.leadership import ClusterLeadership
 from ottla.server.cluster.control.peer_identity import MECHANISM
 from ottla.server.dialects.connection_gate import ConnectionGate
@@ -36,7 +37,6 @@ from ottla.server.dialects.kafka.served_apis import SERVED_APIS
 from ottla.server.dialects.listener import HostNames, IdleConnections, ProtocolListener, SocketSettings
 from ottla.server.dialects.request_memory import RequestMemory
 from ottla.server.dialects.tls import TlsDialect
-from ottla.server.dialects.work_queue import WorkQueue
 
 MAX_CONNECTIONS: Final = 4096
 

@@ -12,12 +12,12 @@ from ottla.common.health.health import Problem, ProblemKind
 from ottla.common.security.sasl.server import load_mechanisms
 from ottla.common.system.addresses import IPV4_LOOPBACK
 from ottla.server.broker.broker import Broker
+from ottla.server.broker.runtime.work_queue import WorkQueue
 from ottla.server.broker.security.credentials import MetadataCredentials
 from ottla.server.dialects.kafka.authentication import SaslDialect
 from ottla.server.dialects.kafka.dialect import KafkaDialect
 from ottla.server.dialects.kafka.scram_logins import ScramLogins
 from ottla.server.dialects.session import Dialect
-from ottla.server.dialects.work_queue import WorkQueue
 from ottla.server.storage_interface import Offload
 lazy from ottla.common.security.tls.server import ServerTls
 lazy from ottla.common.security.tls.trial import lacks_name

@@ -14,9 +14,9 @@ from typing import Final
 from ottla.common.security.tls.contexts import describe_error
 from ottla.common.security.tls.server import ServerTls
 from ottla.server.broker.broker import Broker
+from ottla.server.broker.runtime.work_queue import WorkQueue
 from ottla.server.dialects.rejections import Rejections, asks_for
 from ottla.server.dialects.session import Channel, Dialect, Peer, Session
-from ottla.server.dialects.work_queue import WorkQueue
 
 RECEIVE_BYTES: Final = 256 * 1024
 SLICE_BYTES: Final = 64 * 1024

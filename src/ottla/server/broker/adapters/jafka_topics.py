@@ -21,6 +21,7 @@ from ottla.common.config.topic_settings import FORMAT, JAFKA_FORMAT
 from ottla.common.records.builder import BatchBuilder
 from ottla.common.records.jafka import PIECE_BYTES, Piece, SetWalk, build_set
 from ottla.common.records.rules import max_inflated_bytes
+from ottla.common.records.validation import is_slow_to_validate
 from ottla.errors import KafkaError, MessageTooLarge, TopicAlreadyExists, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.server.broker.adapters.value_reader import CHUNK_BYTES, read_values
@@ -221,9 +222,9 @@ class JafkaTopics:
     def produce(self, topic: str, choose: Callable[[], Partition], messages: bytes | memoryview) -> Steps[None]:
         """Validate a message set and append it; for a topic in Kafka's format, also as records.
 
-        `choose` is called after validation and may create the topic. If the mirror lags or the set has several pieces,
-        the set reaches the mirror later, by conversion. Other appends may occur between pieces. Raises `KafkaError` or
-        `OSError`.
+        `choose` is called after validation and may create the topic. If the mirror lags, or the set has several pieces
+        or must be compressed, the set reaches the mirror later, by conversion. Other appends may occur between pieces.
+        Raises `KafkaError` or `OSError`.
         """
         known = self.broker.find_topic(topic)
         config = known.partitions[0].config if known is not None else None
@@ -247,13 +248,13 @@ class JafkaTopics:
         else:
             raise UnknownTopicOrPartition("the topic was recreated while its messages were being validated")
 
-    def produce_durably(self, choose: Callable[[], Partition], message: bytes | memoryview) -> Ticket:
+    def produce_durably(self, choose: Callable[[], Partition], message: bytes | memoryview) -> Steps[Ticket]:
         """Append one uncompressed message as a record batch, which is flushed at once. Raises `KafkaError`."""
         limit = self.settings.max_message_bytes
         (payload,) = SetWalk(message, limit, max_inflated_bytes=limit).take()
         batch = BatchBuilder()
         batch.append(self.broker.clock.wall_ms(), None, payload)
-        return self.broker.append(choose(), memoryview(bytearray(batch.build())))
+        return (yield from self.broker.append_in_steps(choose(), memoryview(bytearray(batch.build()))))
 
     def _append_pieces(
         self, partition: Partition, messages: bytes | memoryview, pieces: Sequence[Piece]
@@ -279,11 +280,13 @@ class JafkaTopics:
     ) -> Steps[None]:
         log = self._mirror(partition) if self.broker.time_slices.is_over() else self.log(partition)
         is_one_piece = sum(map(len, batches)) <= PIECE_BYTES and len(pieces) == 1
-        is_next = is_one_piece and log.next_kafka_offset == partition.offsets().log_end_offset
+        # Other producers may append during a wait, and the mirror must have all records in their order.
+        will_wait = any(is_slow_to_validate(memoryview(batch), partition.rules) for batch in batches)
+        is_next = is_one_piece and not will_wait and log.next_kafka_offset == partition.offsets().log_end_offset
         for number, batch in enumerate(batches):
             if number and not is_one_piece:
                 yield
-            self.broker.append(partition, memoryview(batch))
+            yield from self.broker.append_in_steps(partition, memoryview(batch))
         if is_next:
             count = max(pieces[0].payload_count, 1)
             log.append(messages[: pieces[0].end], count, partition.offsets().log_end_offset)

@@ -104,7 +104,7 @@ class JafkaHandlers:
         check_not_internal(request.topic)
         choose = partial(self._choose, request, host)
         if is_acknowledged and self.topics.broker.config.flushes_before_ack:
-            return self.topics.produce_durably(choose, request.messages)
+            return (yield from self.topics.produce_durably(choose, request.messages))
         yield from self.topics.produce(request.topic, choose, request.messages)
         return None
 

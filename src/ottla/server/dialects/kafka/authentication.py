@@ -23,13 +23,13 @@ from ottla.common.security.sasl.exchange import Identity, Reply, ServerExchange
 from ottla.common.security.sasl.scram import HASHES
 from ottla.common.security.sasl.server import ServerMechanism
 from ottla.errors import IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism
+from ottla.server.broker.runtime.work_queue import WorkQueue
 from ottla.server.dialects.kafka.dialect import KafkaDialect
 from ottla.server.dialects.kafka.errors import CloseConnection, unsupported_request
 from ottla.server.dialects.kafka.responses import RequestContext
 from ottla.server.dialects.kafka.scram_logins import ScramLogins
 from ottla.server.dialects.kafka.session import KafkaSession
 from ottla.server.dialects.session import Channel, Part, Peer
-from ottla.server.dialects.work_queue import WorkQueue
 lazy from ottla.server.dialects.kafka.error_responses import error_response
 
 MIN_REAUTHENTICATION_SECONDS: Final = 1.0

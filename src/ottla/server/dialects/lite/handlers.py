@@ -89,7 +89,7 @@ def _append(request: Produce, broker: Broker) -> Steps[Ticket]:
         if number % VALUES_PER_STEP == 0:
             yield
     partition = broker.partition(request.topic, request.partition)  # the topic may have changed meanwhile
-    return broker.append(partition, memoryview(bytearray(batch.build())))
+    return (yield from broker.append_in_steps(partition, memoryview(bytearray(batch.build()))))
 
 
 def _when_appended(request: Produce, reply: Reply, ticket: Ticket) -> None:

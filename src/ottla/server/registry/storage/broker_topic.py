@@ -83,4 +83,5 @@ def _append(broker: Broker, attempt: Attempt) -> Steps[None]:
     if broker.topic_name(attempt.topic_id) is None:
         raise UnknownTopicId
     batch = memoryview(bytearray(attempt.batch(broker.clock.wall_ms())))
-    yield from wait_for(broker.append(broker.partition(TOPIC, 0), batch))
+    ticket = yield from broker.append_in_steps(broker.partition(TOPIC, 0), batch)
+    yield from wait_for(ticket)

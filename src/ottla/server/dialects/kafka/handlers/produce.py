@@ -12,10 +12,14 @@ With acks=0 there is no response, and any error but a refusal for lack of space 
 `ottla.flush.policy=fsync`, both acks=1 and acks=all wait for the flush. A partition that is listed twice is appended
 once (`produce_duplicates`).
 
+A batch that must be compressed for its topic waits for a thread, and so do the connection's later requests. Any check
+may be out of date after that wait. So steps 2 to 4 are repeated, in the same turn as the append.
+
 A request with the mirror's tagged field goes to `produce_mirror` instead.
 """
 
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
@@ -37,7 +41,7 @@ from ottla.common.protocol.messages.produce import (
 )
 from ottla.common.protocol.mirror_tag import find_payload
 from ottla.common.records.batch import ATTRIBUTES_AT, CODEC_BITS, HEADER_BYTES
-from ottla.common.records.validation import check_request, has_transactional_batch
+from ottla.common.records.validation import ValidatedBatch, check_request, has_transactional_batch, is_slow_to_validate
 from ottla.errors import (
     CorruptMessage,
     InvalidProducerIdMapping,
@@ -161,13 +165,16 @@ class _Produce:
     __slots__ = (
         "_acks",
         "_appended",
+        "_compressed",
         "_context",
+        "_epochs",
         "_is_due",
         "_merger",
         "_partitions",
         "_refusal",
         "_response",
         "_timeout_ms",
+        "_to_compress",
         "_topic_index",
         "_transactional_id",
         "_unflushed",
@@ -188,6 +195,9 @@ class _Produce:
         self._is_due = False  # it has waited for a time slice, and must make progress
         self._topic_index = 0  # the topic that is being appended to, and the responses of its partitions so far
         self._partitions: list[PartitionProduceResponse] = []
+        self._to_compress: Partition | None = None  # the next batch's partition, if that batch must be compressed first
+        self._compressed: Future[ValidatedBatch] | None = None  # the next batch, once that is done
+        self._epochs: dict[Partition, int] | None = None  # the leader epochs before the first wait for compression
 
     def scan(self, partitions: Sequence[PartitionProduceData]) -> bool:
         """Look for a transactional batch or a corrupt batch header, which fails the whole request.
@@ -247,18 +257,48 @@ class _Produce:
         self._merger = DuplicateMerger(_is_zstd_allowed(self._context))
         return self._merger
 
-    def _append_merged(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse:
-        """Append one partition's records and return its response."""
+    def _append_merged(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse | None:
+        """Append one partition's records and return its response, or None if they must be compressed first."""
         result = self._append(topic, data)
+        self._compressed = None
         malformed = None if self._merger is None else self._merger.malformed_duplicate(topic, data)
-        return result if malformed is None else self._append(topic, malformed)
+        return result if result is None or malformed is None else self._append(topic, malformed)
 
-    def _append(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse:
+    def _append(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse | None:
         if len(self._partitions) < len(self._appended):  # such a request has one topic
             return _success(data.index, self._appended[len(self._partitions)], self._acks, self._unflushed)
         if self._refusal is not None:
             return _request_error(data.index, self._refusal)
-        return _append(topic, data, self._acks, self._context, self._unflushed, transaction=self.transaction)
+        context, records = self._context, cast("memoryview | None", data.records)
+        is_zstd_allowed = _is_zstd_allowed(context)
+        partition: Partition | None = None
+        refusal: KafkaError | None = None
+        try:
+            found = _find_topic(topic, context)
+            if self._epochs is not None and records is not None:
+                _check_still_led(found.any_partition(data.index), self._epochs, records, context)
+            partition = found.partition(data.index)
+            if records is None:
+                raise InvalidRecord
+            refusal = _refusal(found, self._acks, context)
+            if self.transaction is not None and refusal is None and _is_transactional(records, context):
+                refusal = self.transaction.rejection(partition.topic_partition)
+            if refusal is not None:
+                check_request(records, is_zstd_allowed)
+                raise refusal
+            if self._compressed is None and is_slow_to_validate(records, partition.rules):
+                check_request(records, is_zstd_allowed)
+                self._to_compress = partition
+                return None
+            ticket = context.broker.append(
+                partition, records, is_zstd_allowed=is_zstd_allowed, compressed=self._compressed
+            )
+        except KafkaError as error:
+            if self._acks == ACKS_NONE and isinstance(error, OutOfSpace) and partition is not None:
+                return _discard(partition, error, context)
+            has_reached_log = records is not None and refusal is None and is_well_formed(records, is_zstd_allowed)
+            return _partition_error(data.index, error, partition if has_reached_log else None)
+        return _success(data.index, ticket, self._acks, self._unflushed)
 
     def run_in_steps(self, request: ProduceRequest) -> Steps[Settled]:
         """Handle a large request."""
@@ -289,7 +329,10 @@ class _Produce:
                 if not self._is_due and time_slices.is_spent() and (is_slow or _is_compressed(data)):
                     return False
                 self._is_due = False
-                partitions.append(self._append_merged(topic, data))
+                result = self._append_merged(topic, data)
+                if result is None:
+                    return False
+                partitions.append(result)
                 is_slow = time_slices.charge(started_at)
             if partitions:
                 self._response.responses.append(
@@ -302,7 +345,14 @@ class _Produce:
     def append_in_steps(self, topics: list[TopicProduceData]) -> Steps[Settled]:
         has_paused = False
         while not self.append_within_slice(topics):
-            yield None if has_paused else self._context.broker.time_slices.wait  # a first bare yield never pauses
+            partition, self._to_compress = self._to_compress, None
+            if partition is None:
+                yield None if has_paused else self._context.broker.time_slices.wait  # a first bare yield never pauses
+            else:
+                if self._epochs is None:
+                    self._epochs = _leader_epochs(topics, self._context)
+                data = topics[self._topic_index].partition_data[len(self._partitions)]
+                self._compressed = yield from self._context.broker.compress(partition, cast(memoryview, data.records))
             self._is_due = has_paused = True
         return self.finish()
 
@@ -329,38 +379,32 @@ def _chunks(
             yield topic, topic.partition_data[start : start + PARTITIONS_PER_STEP]
 
 
-def _append(
-    topic: TopicProduceData,
-    data: PartitionProduceData,
-    acks: int,
-    context: RequestContext,
-    unflushed: list[tuple[PartitionProduceResponse, Ticket]],
-    *,
-    transaction: TransactionalBatches | None,
-) -> PartitionProduceResponse:
-    """Append one partition's records and return its response, adding it to `unflushed` if it must wait."""
-    records = cast("memoryview | None", data.records)
-    is_zstd_allowed = _is_zstd_allowed(context)
-    partition: Partition | None = None
-    refusal: KafkaError | None = None
+def _leader_epochs(topics: list[TopicProduceData], context: RequestContext) -> dict[Partition, int]:
+    epochs: dict[Partition, int] = {}
+    for topic in topics:
+        with suppress(KafkaError):  # reported when the partition is appended
+            epochs.update((one, one.leader_epoch) for one in _find_topic(topic, context).partitions)
+    return epochs
+
+
+def _check_still_led(
+    partition: Partition, epochs: dict[Partition, int], records: memoryview, context: RequestContext
+) -> None:
+    """Raise `NotLeaderOrFollower` unless this broker still leads the partition, and has led it throughout a wait.
+
+    If the broker has lost the partition and got it back, the producer's earlier batches may be gone. A log accepts any
+    sequence from a producer that it does not know, so this batch would overtake their retries. For the same reason,
+    the connection's next batch must not overtake the retry of this one.
+    """
     try:
-        found = _find_topic(topic, context)
-        partition = found.partition(data.index)
-        if records is None:
-            raise InvalidRecord
-        refusal = _refusal(found, acks, context)
-        if transaction is not None and refusal is None and _is_transactional(records, context):
-            refusal = transaction.rejection(partition.topic_partition)
-        if refusal is not None:
-            check_request(records, is_zstd_allowed)
-            raise refusal
-        ticket = context.broker.append(partition, records, is_zstd_allowed=is_zstd_allowed)
-    except KafkaError as error:
-        if acks == ACKS_NONE and isinstance(error, OutOfSpace) and partition is not None:
-            return _discard(partition, error, context)
-        has_reached_log = records is not None and refusal is None and is_well_formed(records, is_zstd_allowed)
-        return _partition_error(data.index, error, partition if has_reached_log else None)
-    return _success(data.index, ticket, acks, unflushed)
+        partition.check_leader()
+        if epochs.get(partition) != partition.leader_epoch:
+            raise NotLeaderOrFollower
+    except NotLeaderOrFollower:
+        broker = context.broker
+        expires_ms = broker.clock.wall_ms() + broker.config.integer("producer.id.expiration.ms")
+        broker.expected_retries.expect_batch(partition, records, expires_ms)
+        raise
 
 
 def _discard(partition: Partition, error: OutOfSpace, context: RequestContext) -> PartitionProduceResponse:

@@ -14,6 +14,7 @@ from ottla.common.clock import Timer
 from ottla.common.protocol.apis import ApiKey
 from ottla.common.protocol.connection import FrameReader
 from ottla.common.protocol.produce_frame import BatchRange, ProduceFrame, read_produce_frame, read_timeout_ms
+from ottla.common.records.compression import Codec
 from ottla.errors import KafkaError, KafkaStorageError, RequestTimedOut
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS
 from ottla.server.broker.broker import Broker
@@ -217,7 +218,8 @@ def _find_partition(topic: Topic, batch: BatchRange) -> Partition | None:
     if not 0 <= batch.partition < len(topic.partitions):
         return None
     partition = topic.partitions[batch.partition]
-    if batch.is_compressed and partition.rules.codec is not None:  # recompression is too slow for a run
+    codec = partition.rules.codec
+    if codec is not None and (batch.is_compressed or codec is not Codec.NONE):  # a run cannot wait for compression
         return None
     # LogAppendTime modifies the batch, so the general path could not validate it again after a failure.
     return None if partition.rules.is_append_time or not partition.is_led else partition
@@ -268,7 +270,7 @@ def _append_to_several(
         partition = _find_partition(topic, batch)
         if partition is None or (tickets and _find_topic(request, context) is not topic):
             break
-        if not partition.is_epoch_written or partition.rules.codec is not None:  # a first append creates files
+        if not partition.is_epoch_written:  # a first append creates files
             break
         try:
             tickets.append(broker.append(partition, reader.view(batch.start, batch.end)))

@@ -1,4 +1,4 @@
-"""Run authentication work on a bounded share of the worker threads."""
+"""Run computations, such as TLS handshakes or compression, on a bounded share of the worker threads."""
 
 from collections import OrderedDict
 from collections.abc import Callable
@@ -12,10 +12,12 @@ MAX_THREADS: Final = 2
 
 
 class WorkQueue:
-    """Keeps a burst of handshakes from occupying the threads that flush and read logs."""
+    """Keeps a burst of jobs from occupying the threads that flush and read logs."""
 
-    def __init__(self, offload: Offload) -> None:
+    def __init__(self, offload: Offload, awaited_as: str | None = "a TLS handshake or login") -> None:
+        """`awaited_as` names the jobs as `AwaitedWork`. Pass None if a sound job may take minutes."""
         self._offload = offload
+        self._awaited_as = awaited_as
         self._waiting: OrderedDict[object, tuple[Callable[[], Any], Callable[[Future[Any]], None]]] = OrderedDict()
         self._running = 0
 
@@ -36,6 +38,9 @@ class WorkQueue:
         _, (work, done) = self._waiting.popitem(last=False)
         outcome: Future[Any] = Future()
 
+        def compute() -> None:
+            outcome.set_result(work())
+
         def finish(error: BaseException | None) -> None:
             self._running -= 1
             self._start_next()
@@ -44,4 +49,4 @@ class WorkQueue:
             done(outcome)
 
         self._running += 1
-        self._offload.submit(AwaitedWork("a TLS handshake or login", lambda: outcome.set_result(work())), finish)
+        self._offload.submit(compute if self._awaited_as is None else AwaitedWork(self._awaited_as, compute), finish)
