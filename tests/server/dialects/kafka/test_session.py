@@ -295,6 +295,7 @@ def test_requests_of_one_read_have_the_same_effects_as_one_by_one(
         connection = Conversation(harness)
         for piece in pieces:
             connection.send(piece)
+            harness.broker.offload.run_all()  # it compresses the large batches
         said.append(bytes(connection.channel.said))
         logs = sorted((tmp_path / name).glob(f"{TOPIC}-*/*.log"))
         kept.append([log.read_bytes() for log in logs])
