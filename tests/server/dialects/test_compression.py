@@ -27,10 +27,10 @@ from tests.server.dialects.jafka import harness as jafka
 from tests.support.batches import batch
 from tests.support.polling import until
 from tests.support.transactions import KIP_98, WireProducer, find_coordinators, retrying
-from tests.support.wire import SECONDS, batches_of, on_broker, produce_request
+from tests.support.wire import SECONDS, batches_of, frame, on_broker, produce_request
 
 ZSTD = {"compression.type": "zstd"}
-LARGE = b"a record " * 1000
+LARGE = b"a record " * 2000
 DIALECTS = {"listeners": "PLAINTEXT://127.0.0.1:0,LITE://127.0.0.1:0,JAFKA://127.0.0.1:0,JAFKA_HTTP://127.0.0.1:0"}
 
 
@@ -97,6 +97,24 @@ async def test_other_connections_are_served_but_later_requests_wait(broker, slow
     assert [await outcomes(peer, first), await outcomes(peer, second)] == [[(0, 1)], [(0, 2)]]
     assert await values(broker) == [b"other", LARGE, b"later"]
     assert {one.codec for one in batches_of(await broker.fetch("t", 0))} == {Codec.ZSTD}
+
+
+@pytest.mark.parametrize(("level", "is_on_loop"), [("3", True), ("19", False)])
+@on_broker()
+async def test_a_small_batch_needs_a_thread_only_at_a_level_of_its_own(broker, monkeypatch, level, is_on_loop):
+    await broker.create("t", configs=ZSTD | {"compression.zstd.level": level})
+    await broker.append("t", b"first")  # only a log that is in use takes several batches at once
+    on_loop, compress = [], zstd.compress
+
+    def note_thread(data, level):
+        on_loop.append(threading.current_thread() is threading.main_thread())
+        return compress(data, level)
+
+    monkeypatch.setattr(zstd, "compress", note_thread)
+    requests = [produce_request({"t": {0: batch(bytes(size))}}) for size in (100, 10_000)]
+    broker.peer.write(b"".join(frame(request, 12) for request in requests))
+    assert [await outcomes(broker.peer, 1) for _ in requests] == [[(0, 1)], [(0, 2)]]
+    assert on_loop == [True, is_on_loop]
 
 
 @on_broker()

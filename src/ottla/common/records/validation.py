@@ -69,6 +69,8 @@ _SMALL_BATCH_BYTES: Final = 2048
 """Copying this much costs no more than looking at the codec first."""
 _QUICK_REBUILD_BYTES = 1024  # not `Final`: the simulation lowers it
 """Even the highest levels compress this much within a few milliseconds."""
+_DEFAULT_LEVEL_FACTOR: Final = 16
+"""The default levels manage this many times more, which is the default `batch.size` of Kafka's producer."""
 _CRC: Final = struct.Struct(">I")
 _ATTRIBUTES: Final = struct.Struct(">h")
 _TIMESTAMP: Final = struct.Struct(">q")
@@ -136,7 +138,8 @@ def is_slow_to_validate(records: memoryview, rules: ProduceRules) -> bool:
     if rules.codec is None or len(records) < HEADER_BYTES:
         return False
     source = records[ATTRIBUTES_AT + 1] & CODEC_BITS
-    return source != rules.codec and (source != _NONE or len(records) > _QUICK_REBUILD_BYTES)
+    factor = _DEFAULT_LEVEL_FACTOR if rules.level == DEFAULT_LEVELS.get(rules.codec) else 1
+    return source != rules.codec and (source != _NONE or len(records) > factor * _QUICK_REBUILD_BYTES)
 
 
 def has_transactional_batch(records: bytes | bytearray | memoryview) -> bool:

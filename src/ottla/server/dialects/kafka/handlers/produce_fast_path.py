@@ -34,6 +34,8 @@ RUN_REQUESTS: Final = 16
 """The maximum number of requests in a run."""
 INFLATE_LIMIT: Final = 1024 * 1024
 """A batch that decompresses to more takes the general path: a run is not time-sliced, and may be validated twice."""
+COMPRESS_LIMIT: Final = 1024
+"""So does a larger batch that must be compressed for its topic, because a run cannot wait for a thread."""
 
 
 @final
@@ -170,7 +172,7 @@ def append_run(reader: FrameReader, context: RequestContext, max_requests: int) 
         return None
     started_at = 0.0 if context.stats is None else context.stats.clock.monotonic()
     if len(first.batches) == 1:
-        requests = _read_run(reader, first, max_requests)
+        requests = _read_run(reader, first, partition, max_requests)
         tickets = _append_to_one(requests, topic, partition, reader, context)
     elif partition.lease is not None and not _are_all_served(topic, first):
         return None
@@ -187,12 +189,16 @@ def append_run(reader: FrameReader, context: RequestContext, max_requests: int) 
     return run
 
 
-def _read_run(reader: FrameReader, first: ProduceFrame, max_requests: int) -> list[ProduceFrame]:
+def _read_run(reader: FrameReader, first: ProduceFrame, partition: Partition, max_requests: int) -> list[ProduceFrame]:
     requests = [first]
     position = first.frame_bytes
     while len(requests) < max_requests:
         following = read_produce_frame(reader, position)
-        if following is None or not following.is_like(first):
+        if (
+            following is None
+            or not following.is_like(first)
+            or _may_be_slow_to_rebuild(partition, following.batches[0])
+        ):
             break
         requests.append(following)
         position += following.frame_bytes
@@ -218,11 +224,17 @@ def _find_partition(topic: Topic, batch: BatchRange) -> Partition | None:
     if not 0 <= batch.partition < len(topic.partitions):
         return None
     partition = topic.partitions[batch.partition]
-    codec = partition.rules.codec
-    if codec is not None and (batch.is_compressed or codec is not Codec.NONE):  # a run cannot wait for compression
+    if _may_be_slow_to_rebuild(partition, batch):
         return None
     # LogAppendTime modifies the batch, so the general path could not validate it again after a failure.
     return None if partition.rules.is_append_time or not partition.is_led else partition
+
+
+def _may_be_slow_to_rebuild(partition: Partition, batch: BatchRange) -> bool:
+    codec = partition.rules.codec
+    if codec is None:
+        return False
+    return batch.is_compressed or (codec is not Codec.NONE and batch.end - batch.start > COMPRESS_LIMIT)
 
 
 def _are_all_served(topic: Topic, request: ProduceFrame) -> bool:
