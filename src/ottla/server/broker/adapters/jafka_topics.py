@@ -279,7 +279,8 @@ class JafkaTopics:
         batches: Sequence[bytearray],
     ) -> Steps[None]:
         log = self._mirror(partition) if self.broker.time_slices.is_over() else self.log(partition)
-        is_one_piece = sum(map(len, batches)) <= PIECE_BYTES and len(pieces) == 1
+        is_quick = len(batches) == 1 or partition.rules.codec is None  # compressing many small batches adds up
+        is_one_piece = is_quick and sum(map(len, batches)) <= PIECE_BYTES and len(pieces) == 1
         # Other producers may append during a wait, and the mirror must have all records in their order.
         will_wait = any(is_slow_to_validate(memoryview(batch), partition.rules) for batch in batches)
         is_next = is_one_piece and not will_wait and log.next_kafka_offset == partition.offsets().log_end_offset
