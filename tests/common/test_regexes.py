@@ -113,7 +113,7 @@ def test_a_schemas_pattern_is_compiled_once_even_if_it_is_refused(monkeypatch):
     monkeypatch.setattr(patterns, "compile_regex", Mock(wraps=compile_regex))
     for _ in range(2):
         with pytest.raises(patterns.UnsupportedPattern, match="re2 extra"):
-            patterns.matches(r"(?i)^\p{Ll}{1,400}$", "a", lambda _: None)
+            patterns.matches(r"(?i)^\p{L}{1,400}$", "a", lambda _: None)
     assert patterns.compile_regex.call_count == 1
 
 
