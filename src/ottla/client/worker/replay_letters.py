@@ -95,18 +95,34 @@ class _Letter:
     """The place of the copy that the handler gets."""
     is_suspect: bool = False
 
+    def has_receipt_for(self, copy: Stored) -> bool:
+        return any(receipt.follows(copy) for receipt in self.receipts)
+
     def is_due(self, copy: Stored) -> bool:
-        for receipt in self.receipts:
-            if receipt.follows(copy):
-                return False
         is_replaced = copy.is_provisional and any(not one.is_provisional and one.follows(copy) for one in self.copies)
-        return not is_replaced
+        return not is_replaced and not self.has_receipt_for(copy)
 
     @property
     def is_unfinished(self) -> bool:
         if self.state is _State.UNSEEN:
             return any(map(self.is_due, self.copies))
         return self.state is not _State.FINISHED
+
+
+class LetterIndex(defaultdict[bytes, _Letter]):
+    """Letters by their ids. The console builds one too, so that it calls those letters due that a replay would run."""
+
+    def __init__(self) -> None:
+        super().__init__(_Letter)
+
+    def add(self, partition: int, record: Record) -> None:
+        """Note a receipt or a copy, in any order. Other records are ignored."""
+        headers = dict(record.headers)
+        stored = Stored(partition, record.offset, record.timestamp, letter_format.PROVISIONAL in headers)
+        if (finished_id := headers.get(letter_format.REPLAYED)) is not None:
+            self[finished_id].receipts += (stored,)
+        elif letter_format.is_letter(record):
+            self[letter_format.letter_id(record)].copies += (stored,)
 
 
 @dataclass(slots=True)
@@ -133,7 +149,7 @@ class ReplayLetters:
         self._group_header = None if group_id is None else group_id.encode(errors="backslashreplace")
         self._order = order
         self._on_postponed = on_postponed
-        self._letters: defaultdict[bytes, _Letter] = defaultdict(_Letter)
+        self._letters = LetterIndex()
         self._id_at: dict[Place, bytes] = {}
         """The ids of the copies that the handler gets. Once a copy is deserialized, its id cannot be computed."""
         self._finished_count = 0
@@ -147,13 +163,11 @@ class ReplayLetters:
     def read(self, partition: int, record: Record) -> None:
         """Take the next record of a partition, unless it is a mark."""
         headers = dict(record.headers)
-        if (finished_id := headers.get(letter_format.REPLAYED)) is not None:
-            receipt = Stored(partition, record.offset, record.timestamp)
-            self._letters[finished_id].receipts += (receipt,)
+        if headers.get(letter_format.REPLAYED) is not None:
+            self._letters.add(partition, record)
         elif self._is_own_letter(headers):
             self.groups.add(self._group_id)
-            copy = Stored(partition, record.offset, record.timestamp, letter_format.PROVISIONAL in headers)
-            self._letters[letter_format.letter_id(record)].copies += (copy,)
+            self._letters.add(partition, record)
         elif letter_format.is_letter(record):
             self.groups.add(letter_format.header_text(record, letter_format.GROUP))
         else:
