@@ -296,7 +296,7 @@ def test_a_reset_to_a_time_stops_where_it_would_move_the_group_forward(ottla: Ot
     code, _, err = ottla("groups", "reset", "lagging", "--to", f"@{int(time.time() + 1) * 1000}", "--strict")
     assert (code, committed(address, "lagging")) == (1, {0: 1, 1: 3})
     assert "skips up to 2 unread records" in err
-    assert "has not reached that time in shared-0, so" in err
+    assert "has not reached that time in shared-0 (" in err
     assert ottla("groups", "reset", "lagging", "--to", "@-1d", "--strict").err == ""
 
 

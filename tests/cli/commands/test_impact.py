@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from unittest.mock import AsyncMock
 
 import pytest
@@ -25,13 +26,13 @@ HARMFUL = [
     (f"topics alter t --unset {REQUIRED}", UNREAD),
     (
         f"configs set topic t {REQUIRED}=g,plain",
-        "'plain' has run before, and once it is required it also gets up to 2 ",
+        "'plain' would get up to 2 older records of t",
     ),
     ("topics trim t --before end", UNREAD),
     ("topics trim t --before 4 --partition 0", "up to 1 record of t that the required group 'g' has not read"),
     ("groups delete plain g", REPEATED),
     ("groups forget g", REPEATED),
-    ("configs set topic t retention.bytes=1100000", "the required group 'g' has not read 7 of them"),
+    ("configs set topic t retention.bytes=1100000", "the required group 'g' has yet to read up to 7 of them"),
 ]
 
 
@@ -118,7 +119,7 @@ def test_a_share_groups_jobs_are_counted(ottla, admin):
     admin.groups.delete(["g"])
     admin.share_groups.alter_offsets("g", {FIRST: 3})
     assert UNREAD in ottla("topics trim t --before end").err
-    assert REPEATED in ottla("groups delete g").err
+    assert "up to 3 finished jobs of t would run again" in ottla("groups delete g").err
 
 
 def test_a_marker_after_the_last_record_is_not_unread(ottla_broker, ottla, admin):
@@ -138,14 +139,29 @@ def test_a_dry_run_shows_the_change_and_then_stops_like_the_real_command(ottla, 
 
 
 @pytest.mark.parametrize("command", ["groups delete queue", "groups forget queue"])
-def test_deleting_a_queues_offsets_stops_at_waiting_jobs(ottla, admin, command):
-    admin.share_groups.alter_offsets("queue", {FIRST: 1})
+@pytest.mark.parametrize(
+    ("start", "harms"),
+    [
+        ("earliest", ["3 finished jobs of t would run again"]),
+        ("latest", ["9 waiting jobs of t would never run"]),
+        ("by_duration:PT1H", ["3 finished jobs of t would run again"]),
+        ("by_duration:PT0S", ["9 waiting jobs of t would never run"]),
+        (None, ["3 finished jobs of t may run again", "9 waiting jobs of t may never run"]),
+    ],
+)
+def test_deleting_a_queues_offsets_counts_from_where_it_would_start(ottla, admin, command, start, harms):
+    admin.share_groups.alter_offsets("queue", {FIRST: 3})
+    admin.alter_configs({ConfigResource.group("queue"): {"share.auto.offset.reset": start}})
     result = ottla(command)
-    assert (result.code, "up to 11 waiting jobs of t may never run" in result.err) == (1, True)
-    admin.share_groups.alter_offsets("queue", {FIRST: 10})
-    assert "2 waiting jobs of t may never run" in ottla(command).err  # in the partition without a position
-    admin.share_groups.alter_offsets("queue", {TopicPartition("t", 1): 2})
-    assert ottla(command).code == 0
+    assert (result.code, re.findall(r"[Uu]p to (.*?) in the queue", result.err)) == (1, harms)
+    assert "`ottla groups reset queue --to end --topic t`" in result.err
+
+
+@pytest.mark.parametrize(("start", "offsets"), [("earliest", {FIRST: 0}), ("latest", {FIRST: 10, SECOND: 2})])
+def test_a_queue_that_would_start_where_it_stands_is_deleted_in_silence(ottla, admin, start, offsets):
+    admin.share_groups.alter_offsets("queue", offsets)
+    admin.alter_configs({ConfigResource.group("queue"): {"share.auto.offset.reset": start}})
+    assert ottla("groups delete queue") == (0, "queue deleted\n", "")
 
 
 @pytest.mark.parametrize(
@@ -155,7 +171,10 @@ def test_deleting_a_queues_offsets_stops_at_waiting_jobs(ottla, admin, command):
 def test_a_loss_that_cannot_be_counted_stops_only_if_a_group_is_known(ottla_broker, ottla, admin, api, error, stops):
     ottla_broker.faults.error(api, error, times=None)
     result = ottla("topics trim t --before end")
-    assert (result.code, "'g' has not read, which could not be counted" in result.err) == (int(stops), stops)
+    assert (result.code, "an unknown number of records of t that the required group" in result.err) == (
+        int(stops),
+        stops,
+    )
 
 
 def test_an_unavailable_coordinator_does_not_make_the_check_hang(ottla_broker, ottla, admin, monkeypatch):

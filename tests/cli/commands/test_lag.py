@@ -86,7 +86,7 @@ def test_a_reset_to_a_time_is_not_stopped_by_the_marker_after_the_last_record(ot
 
 def test_each_partition_has_a_row_and_one_without_a_commit_shows_its_records(ottla, admin):
     _, _, *rows = ottla("groups describe g").out.splitlines()
-    notes = ["-", "no commit; holds 2 records", "no commit; holds 3 records"]
+    notes = ["-", "no commit; holds up to 2 records", "no commit; holds up to 3 records"]
     assert [row.split("\t")[-1] for row in rows] == notes
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from ottla.client import TopicPartition, sync
 from tests.cli.harness import Ottla
+from tests.toolkit.manage.support import produce_without_timestamps
 
 DAY_MS = 86_400_000
 
@@ -72,9 +73,9 @@ def test_a_change_counts_the_records_and_what_each_group_has_not_read(ottla_brok
         for group, offset in (("behind", 1), ("ahead", 3)):
             admin.groups.commit(group, {TopicPartition("t", 1): offset})
     shorter = ottla(f"configs set topic t retention.ms={DAY_MS}").err
-    assert "up to 3 records of t (group 'behind' has not read 2 of them)" in shorter
+    assert "up to 3 records of t. Group 'behind' has yet to read up to 2 of them. Records that arrive" in shorter
     smaller = ottla("configs set topic t retention.bytes=1300000").err
-    assert "up to 4 records of t (group 'behind' has not read 3 of them, group 'ahead' has not read 1 of" in smaller
+    assert "up to 4 records of t. Group 'behind' has yet to read up to 3 of them. Group 'ahead' has yet" in smaller
     assert "only the oldest 1,100," in smaller
 
 
@@ -84,7 +85,14 @@ def test_a_change_names_every_group_and_counts_what_expires_in_ten_minutes(ottla
         for number in range(7):
             admin.groups.commit(f"g{number}", {TopicPartition("t", 0): 0})
     assert ottla("configs set topic t retention.ms=900000").err == ""
-    assert ottla("configs set topic t retention.ms=120000").err.count("has not read 1 of them") == 7
+    assert ottla("configs set topic t retention.ms=120000").err.count("has yet to read up to 1 of them") == 7
+
+
+def test_the_count_includes_older_records_without_a_timestamp(ottla_broker, ottla):
+    ottla_broker.create_topic("t", partitions=1)
+    produce_without_timestamps(ottla_broker.address, "t", 3)
+    ottla_broker.produce("t", "v", timestamp_ms=days_ago(3))
+    assert "deletes up to 4 records" in ottla(f"configs set topic t retention.ms={DAY_MS}").err
 
 
 @pytest.mark.parametrize("minutes_ahead", [9, 50])
@@ -107,7 +115,7 @@ def test_unsetting_a_broker_default_stops_for_the_topics_that_followed_it(ottla_
     assert ottla("configs set broker default log.retention.ms=-1").err == ""
     create(ottla_broker, "old", "", [9])
     create(ottla_broker, "recent", "", [3])
-    assert "up to 1 record of old; the count" in ottla("configs unset broker default log.retention.ms").err
+    assert "up to 1 record of old. Records" in ottla("configs unset broker default log.retention.ms").err
 
 
 @pytest.mark.parametrize(

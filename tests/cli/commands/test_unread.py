@@ -83,8 +83,8 @@ def listed(ottla):
 def test_each_required_group_is_shown_with_its_unread_records(ottla, page, admin):
     admin.groups.commit("g", {JOBS: 3})
     shown = ottla("topics describe jobs").out
-    assert "required group g: 9 unread records\n" in shown
-    assert "required group <typo>: 12 unread records, no offsets yet\n" in shown
+    assert "required group g: up to 9 unread records\n" in shown
+    assert "required group <typo>: up to 12 unread records, no offsets yet\n" in shown
     (topic,) = json.loads(ottla("topics describe jobs --json").out)
     assert topic["required_groups"][1] == {"group": "<typo>", "unread": 12, "has_offsets": False, "error": None}
     assert rows(page("/topics/jobs/consumers"))[:2] == [["g", "9"], ["<typo> no offsets yet", "12"]]
@@ -115,16 +115,16 @@ def test_deleted_records_after_the_committed_offset_are_missed(ottla, page, admi
     result = ottla("groups describe g --json")
     (group,) = json.loads(result.out)
     assert (group["lag"], group["missed"], group["partitions"][0]["missed"]) == (2, 5, 5)
-    assert "has missed 5 records of jobs" in result.err
-    assert "has missed 5 records" in text_of(page("/groups/offsets?id=g").text)
+    assert "has missed up to 5 records of jobs" in result.err
+    assert "has missed up to 5 records" in text_of(page("/groups/offsets?id=g").text)
 
 
 def test_missed_records_stand_beside_every_lag(ottla, page, admin):
     admin.groups.commit("g", {JOBS: 3, TopicPartition("jobs", 1): 2})
     admin.delete_records({JOBS: 10})
     described = ottla("topics describe jobs").out
-    assert "required group g: 0 unread records, 7 missed (deleted before it read them)\n" in described
-    assert "<typo>: 2 unread records, no offsets yet, 10 offsets deleted before its first commit\n" in described
+    assert "required group g: 0 unread records, up to 7 missed (deleted before it read them)\n" in described
+    assert "<typo>: up to 2 unread records, no offsets yet, 10 offsets deleted before its first commit\n" in described
     named, typo = json.loads(ottla("topics describe jobs --json").out)[0]["required_groups"]
     assert (named["missed"], typo["deleted_before_start"]) == (7, 10)
     assert listed(ottla).items() >= {"lag": "0", "missed": "7"}.items()
@@ -155,7 +155,7 @@ def test_all_views_count_the_jobs_in_a_partition_that_was_added_to_a_queues_topi
     assert "  lag 2\n" in ottla("groups describe a").out
     assert (json.loads(ottla("groups describe a --json").out)[0]["lag"], listed(ottla)["lag"]) == (2, "2")
     assert rows(page("/groups"))[0][-1] == "2"
-    assert "Waiting jobs2" in text_of(page("/groups/offsets?id=a").text)
+    assert "Waiting jobsup to 2" in text_of(page("/groups/offsets?id=a").text)
 
 
 def test_all_views_count_a_partition_that_was_added_to_a_required_groups_topic(ottla_broker, ottla, page, admin):
@@ -164,7 +164,7 @@ def test_all_views_count_a_partition_that_was_added_to_a_required_groups_topic(o
     ottla("topics grow jobs 3 --force")
     for _ in range(4):
         ottla_broker.produce("jobs", "v", partition=2)
-    assert "required group g: 5 unread records\n" in ottla("topics describe jobs").out
+    assert "required group g: up to 5 unread records\n" in ottla("topics describe jobs").out
     assert ottla("groups list --lag").out.splitlines()[1] == "g\tclassic\t-\tEmpty\t5\t1"
     required, other, _ = json.loads(ottla("groups list --lag --json").out)
     assert required == other | {"group": "g", "lag": 5}
@@ -172,7 +172,7 @@ def test_all_views_count_a_partition_that_was_added_to_a_required_groups_topic(o
     (described,) = json.loads(ottla("groups describe g --json").out)
     assert (described["lag"], described["unread"]) == (1, 5)
     assert rows(page("/groups"))[0][-1] == "5"
-    assert [row[5] for row in rows(page("/groups/offsets?id=g"))] == ["1", "0", "4 no commit; holds 4 records"]
+    assert [row[5] for row in rows(page("/groups/offsets?id=g"))] == ["1", "0", "4 no commit; holds up to 4 records"]
     assert "Total lag5" in text_of(page("/groups/offsets?id=g").text)
 
 
@@ -182,8 +182,8 @@ def test_a_required_groups_lag_includes_a_topic_in_which_it_has_no_offset(ottla_
         ottla_broker.produce("mail", "v")
     admin.groups.commit("g", {TopicPartition("mail", 0): 1})
     described = ottla("topics describe jobs mail").out
-    assert "required group g: 12 unread records" in described
-    assert "required group g: 2 unread records" in described
+    assert "required group g: up to 12 unread records" in described
+    assert "required group g: up to 2 unread records" in described
     assert listed(ottla)["lag"] == "14"
     assert rows(page("/groups"))[0][-2:] == ["jobs, mail", "14"]
     assert "Total lag14" in text_of(page("/groups/offsets?id=g").text)
@@ -197,7 +197,7 @@ def test_the_backlog_of_a_required_group_that_never_ran_is_lag(ottla, page, admi
     assert "<typo>" not in ottla("groups list").out + ottla("groups list --lag --state empty").out
     assert rows(page("/groups"))[1] == ["<typo>", "NotStarted", "unknown", "jobs", "12"]
     overview = page("/").text
-    assert "Consumer lag13 records" in text_of(overview)
+    assert "Consumer lag13 offsets" in text_of(overview)
     assert 'groups/offsets?id=%3Ctypo%3E">&lt;typo&gt;' in overview
     assert "no problems" in overview
 
@@ -211,7 +211,7 @@ def test_lag_is_listed_without_describe_cluster(ottla, admin):
 def test_the_overview_shows_what_a_required_group_that_never_ran_has_missed(ottla, page, admin):
     admin.groups.commit("g", {JOBS: 10, TopicPartition("jobs", 1): 2})
     admin.delete_records({JOBS: 7})
-    loss = "the required group '<typo>' has missed 7 record(s) of jobs due to DeleteRecords"
+    loss = "the required group '<typo>' has missed up to 7 record(s) of jobs due to DeleteRecords"
     wait_until(lambda: loss in text_of(page("/").text), "the overview shows the loss")
     assert "no problems" not in page("/").text
     assert loss not in text_of(page("/topics").text)
@@ -224,7 +224,7 @@ def test_a_required_group_that_never_ran_has_a_page(ottla_broker, admin):
         async with visiting(ottla_broker.address) as client:
             return await client.get("/groups/offsets?id=g&topic=jobs", follow_redirects=True)
 
-    assert "no commit; holds 10 records" in text_of(asyncio.run(follow()).text)
+    assert "no commit; holds up to 10 records" in text_of(asyncio.run(follow()).text)
 
 
 def test_a_queue_that_has_stopped_behind_one_job_is_shown_as_blocked(ottla_broker, ottla, page, admin):
@@ -262,9 +262,9 @@ def test_one_deleted_offset_in_each_partition_may_be_a_marker_and_draws_no_warni
 
 def test_a_share_groups_finished_jobs_are_neither_unread_nor_missed(ottla_broker, ottla, admin):
     finish_jobs(ottla_broker, admin, range(1, 8))
-    assert "required group g: 3 unread records\n" in ottla("topics describe jobs").out
+    assert "required group g: up to 3 unread records\n" in ottla("topics describe jobs").out
     admin.delete_records({JOBS: 10})
-    assert "has missed 3 records" in ottla("groups describe g").err
+    assert "has missed up to 3 records" in ottla("groups describe g").err
 
 
 @pytest.mark.parametrize(

@@ -65,7 +65,7 @@ def test_deleted_records_are_not_a_share_groups_lag(server, admin, ottla):
     assert "lag 10" in ottla("groups", "describe", "workers", "-b", server.address).out
     assert "share jobs 10" in page(server, "/groups")
     assert "share jobs 10" in page(server, "/topics/jobs/consumers")
-    assert "Waiting jobs 10" in page(server, "/groups/offsets?id=workers")
+    assert "Waiting jobs up to 10" in page(server, "/groups/offsets?id=workers")
     assert metric(server, "kafka_consumergroup_lag_sum", "workers") == 10
 
 

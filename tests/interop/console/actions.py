@@ -21,6 +21,15 @@ def submit(page, button, fields=None):
         page.get_by_role("button", name=button, exact=True).click()
 
 
+def apply_reset(page):
+    with page.expect_navigation():
+        page.get_by_role("button", name="Move the group").click()
+
+
+def main(page):
+    return page.locator("main")
+
+
 def column(page, number):
     return page.locator(f"tbody td:nth-child({number})")
 

@@ -1,13 +1,23 @@
 """Chromium, and the consoles that it visits."""
 
+import asyncio
 import os
+import threading
+from contextlib import aclosing, closing, suppress
+from types import SimpleNamespace
 
 import pytest
 
 from ottla.client import ProducerSettings
 from ottla.client.sync import Admin, Producer
+from ottla.common.clock import SystemClock
+from ottla.server.console.app import Console
+from ottla.server.console.settings import ConsoleSettings
+from ottla.server.web.http_server import serve_http
+from ottla.server.web.listening import listen, url_of
+from tests.server.console.support import PATIENT, TIME_LIMITS
 from tests.support.browser import chromium
-from tests.support.web import serve_with_http, standalone_console
+from tests.support.web import FREE, serve_with_http, standalone_console
 
 
 @pytest.fixture(scope="module")
@@ -40,6 +50,34 @@ def console(request, tmp_path_factory):
         with standalone_console(address, "-X", "default.api.timeout.ms=20000") as server:
             server.address = address
             yield server
+
+
+class ShiftedClock(SystemClock):
+    ahead_ms = 0
+
+    def wall_ms(self):
+        return super().wall_ms() + self.ahead_ms
+
+
+@pytest.fixture
+def local_console(console, monkeypatch):
+    """A console in this process, so that a test can move its `clock` and patch its time limits."""
+    for name in TIME_LIMITS:
+        monkeypatch.setattr(f"ottla.{name}", 60)
+    clock, loop = ShiftedClock(), asyncio.new_event_loop()
+
+    async def serve(listener):
+        async with aclosing(Console(ConsoleSettings(console.address, PATIENT), clock)) as application:
+            with suppress(asyncio.CancelledError):
+                await serve_http(application, listener, None)
+
+    with closing(loop), closing(listen("the console", FREE)) as listener:
+        task = loop.create_task(serve(listener))
+        thread = threading.Thread(target=loop.run_until_complete, args=[task])
+        thread.start()
+        yield SimpleNamespace(url=url_of(listener), clock=clock)
+        loop.call_soon_threadsafe(task.cancel)
+        thread.join()
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from ottla.client import ClusterSettings, ConnectionSettings, TopicPartition
 from ottla.client.security import SaslScram
 from ottla.client.sync import Admin, Producer
 from tests.common.security.support import PASSWORD, SASL
-from tests.interop.console.actions import HTML, column, follow, submit
+from tests.interop.console.actions import HTML, column, follow, main, submit
 from tests.interop.console.nginx import proxy
 from tests.support.acls import AUTHORIZER
 from tests.support.ports import find_free_port
@@ -62,10 +62,6 @@ def site(tmp_path_factory):
         site.restart()
         site.change_password()
         yield site
-
-
-def main(page):
-    return page.locator("main")
 
 
 def test_a_live_tail_continues_after_a_restart_and_after_back(page, site, topic):
@@ -154,6 +150,6 @@ def test_a_loss_is_not_too_low_for_a_user_who_sees_neither_sizes_nor_groups(page
     site.log_in(page)
     submit(page, "Change setting", {"retention.bytes": "2000000"})
     expect(page.get_by_role("alert")).to_contain_text(
-        f"up to 3 records of {topic} (there may be groups that could not be checked)"
+        f"up to 3 records of {topic}. There may be groups that could not be checked."
     )
     assert "'hidden'" not in main(page).inner_text()

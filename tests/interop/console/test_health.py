@@ -19,7 +19,7 @@ def test_a_problem_appears_without_a_reload_and_leads_to_its_group(page, tmp_pat
         expect(page.get_by_role("heading", name="A required group keeps expired records")).to_be_visible()
 
         follow(page, "Group billing")
-        expect(row(page, "orders")).to_contain_text("no commit; holds 1 record")
+        expect(row(page, "orders")).to_contain_text("no commit; holds up to 1 record")
         remedy = page.get_by_text("Run the group's consumers")
         expect(remedy).to_be_hidden()
         page.locator("#findings > summary").click()

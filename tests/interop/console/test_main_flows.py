@@ -10,7 +10,7 @@ from ottla.client import ProducerSettings, TopicPartition
 from ottla.client.sync import Consumer, Producer
 from ottla.errors import KafkaError
 from tests.interop.brokers import expect_metadata
-from tests.interop.console.actions import HTML, column, follow, row, submit
+from tests.interop.console.actions import HTML, apply_reset, column, follow, row, submit
 from tests.support.polling import wait_until
 
 
@@ -126,7 +126,7 @@ def test_group_lag_members_reset_and_deletion(page, console, admin, producer, to
     expect(page.locator("#injected")).to_have_count(0)
     assert admin.call(lambda it: it.groups.committed(group))[partition].offset == 1
     producer.send(topic, b"after the preview")
-    submit(page, "Apply these offsets")
+    apply_reset(page)
     assert admin.call(lambda it: it.groups.committed(group))[partition].offset == 10
     follow(page, "Delete offsets")
     submit(page, "Delete offsets")

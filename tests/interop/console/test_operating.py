@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from ottla.client import DeadLetters, ProducerSettings, TopicPartition, sync
-from tests.interop.console.actions import column, follow, row, submit
+from tests.interop.console.actions import apply_reset, column, follow, main, row, submit
 
 pytestmark = pytest.mark.soak
 
@@ -20,17 +20,13 @@ def fill(producer, topic, counts, **options):
     producer.flush()
 
 
-def main(page):
-    return page.locator("main")
-
-
 def test_a_reset_covers_the_partitions_without_a_commit(page, console, admin, producer, topic):
     wide = f"{topic}-wide"
     admin.create_topic(wide, partitions=3)
     fill(producer, wide, [1, 2, 3])
     admin.groups.commit(topic, {TopicPartition(wide, 0): 1})
     page.goto(f"{console.url}/groups/offsets?id={topic}")
-    expect(column(page, 6)).to_have_text(["0", "no commit; holds 2 records", "no commit; holds 3 records"])
+    expect(column(page, 6)).to_have_text(["0", "no commit; holds up to 2 records", "no commit; holds up to 3 records"])
     expect(page.locator(".cause")).to_have_text("No member is running.")
 
     follow(page, "Reset offsets")
@@ -43,7 +39,7 @@ def test_a_reset_covers_the_partitions_without_a_commit(page, console, admin, pr
     submit(page, "Preview", {"Move": "back", "Value": "1", "Partition": ""})
     expect(page.get_by_role("alert")).to_contain_text(f"no offset in {wide}-1, {wide}-2")
     submit(page, "Preview", {"Move": "start"})
-    submit(page, "Apply these offsets")
+    apply_reset(page)
     expect(column(page, 6)).to_have_text(["1", "2", "3"])
 
 
@@ -59,7 +55,7 @@ def test_a_required_group_that_never_ran_is_reset_from_its_page(page, console, a
             page.get_by_label("It is a queue").check()
     submit(page, "Preview", {"Move": "end"})
     expect(main(page)).to_contain_text("discards up to 2 waiting jobs" if is_queue else "skips up to 2 unread")
-    submit(page, "Apply these offsets")
+    apply_reset(page)
     assert [one.committed for one in admin.groups.lag(topic)] == [2]
     assert (admin.groups.describe([topic])[topic].group_type == "share") == is_queue
 
@@ -76,9 +72,9 @@ def test_a_queues_pages_count_only_the_jobs_that_wait(page, console, admin, prod
     page.goto(f"{console.url}/groups/reset?id={topic}&to=end")
     expect(main(page)).to_contain_text("This discards up to 3 waiting jobs.")
     follow(page, "Delete offsets")
-    expect(main(page)).to_contain_text(f"The queue has up to 3 waiting jobs in {topic}.")
+    expect(main(page)).to_contain_text(f"Up to 7 finished jobs of {topic} would run again")
     submit(page, "Delete offsets")
-    expect(page.get_by_role("alert")).to_contain_text("may never run")
+    expect(page.get_by_role("alert")).to_contain_text("would run again")
 
 
 def test_an_open_transaction_is_found_from_the_lag_and_aborted_on_a_phone(page, console, admin, producer, topic):
@@ -117,7 +113,7 @@ def test_the_list_of_groups_shows_the_lag_on_a_phone(page, console, admin, produ
     page.set_viewport_size({"width": 390, "height": 1200})
     for path in (f"/groups?q={topic}", f"/topics/{wide}/consumers"):
         page.goto(console.url + path)
-        expect(column(page, 5)).to_have_text("partial 1 2 missed (partial)")
+        expect(column(page, 5)).to_have_text("partial 1 up to 2 missed (partial)")
         expect(column(page, 5)).to_be_in_viewport(ratio=1)
 
 
@@ -126,14 +122,14 @@ def test_a_preview_of_a_reset_holds_only_for_its_values_and_the_groups_position(
     admin.groups.commit(topic, {TopicPartition(topic, 0): 0})
     page.goto(f"{console.url}/groups/reset?id={topic}&to=start")
     page.get_by_label("Move").select_option("end")
-    expect(page.get_by_role("button", name="Apply these offsets")).to_be_disabled()
+    expect(page.get_by_role("button", name="Move the group")).to_be_disabled()
     submit(page, "Preview")
     fill(producer, topic, [3])
     admin.groups.commit(topic, {TopicPartition(topic, 0): 5})
-    submit(page, "Apply these offsets")
-    expect(page.get_by_role("alert")).to_contain_text("The group has moved since the preview")
+    apply_reset(page)
+    expect(page.get_by_role("alert")).to_contain_text("the group has moved since the preview")
     expect(page.locator("td")).to_have_text([topic, "0", "5", "6", "skips up to 1"])
-    submit(page, "Apply these offsets")
+    apply_reset(page)
     assert [row.committed for row in admin.groups.lag(topic)] == [6]
 
 
@@ -147,10 +143,10 @@ def test_a_lower_limit_counts_its_loss_first(page, console, admin, producer, top
     page.goto(f"{console.url}/topics/{topic}/settings/{setting}")
     expect(main(page)).to_contain_text(f"The default is {default}.")
     submit(page, "Change setting", {setting: str(value)})
-    counts = f"up to 40 records of {topic} (group '{topic}' has not read 37 of them)"
+    counts = f"up to 40 records of {topic}. Group '{topic}' has yet to read up to 37 of them."
     expect(page.get_by_role("alert")).to_contain_text(counts)
     submit(page, "Change setting", {setting: str(value + 1), "Continue anyway": True})
-    expect(page.get_by_role("alert")).to_contain_text("you have confirmed other values")
+    expect(page.get_by_role("alert")).to_contain_text("You have confirmed other values")
     expect(page.get_by_label("Continue anyway")).not_to_be_checked()
     submit(page, "Change setting", {"Continue anyway": True})
     expect(page.get_by_role("status")).to_have_text(f"Saved {setting}.")
@@ -188,8 +184,8 @@ def test_dead_letters_show_what_is_finished_and_whether_the_original_is_left(pag
         consumer.replay(fail_for(b"broken"), letters)
     dead = f"{console.url}/topics/{topic}.dead"
     page.goto(dead)
-    expect(row(page, "mended").locator(".badge", has_text="finished")).to_have_count(1)
-    expect(row(page, "broken").locator(".badge", has_text="finished")).to_have_count(0)
+    expect(row(page, "mended").locator(".badge").last).to_have_text("finished")
+    expect(row(page, "broken").locator(".badge").last).to_have_text("unfinished")
     expect(page.locator(".badge", has_text="receipt").first).to_be_visible()
     follow(page, f"{topic}-0@0")
     expect(page.locator("#value")).to_contain_text("mended")

@@ -11,7 +11,7 @@ from ottla.client.sync import Admin, Producer, ShareConsumer
 from ottla.common.schemas.wire import frame
 from ottla.common.security.development import create_setup
 from ottla.errors import TopicAuthorizationFailed
-from tests.interop.console.actions import HTML, column, follow, row, submit
+from tests.interop.console.actions import HTML, apply_reset, column, follow, row, submit
 from tests.support.web import FREE, serve_with_http, standalone_console
 
 
@@ -101,7 +101,7 @@ def test_share_group_lag_and_reset(page, console, admin, topic):
     page.goto(f"{console.url}/groups?q=workers")
     expect(page.locator("td")).to_have_text(["workers", "Empty", "share", topic, "2"])
     page.goto(f"{console.url}/groups/reset?id=workers&to=back&at=2")
-    submit(page, "Apply these offsets")
+    apply_reset(page)
     expect(column(page, 6)).to_have_text(["4"])
     with ShareConsumer(console.address, group="workers") as consumer:
         consumer.subscribe(topic)

@@ -1,15 +1,6 @@
 import pytest
 
-TIME_LIMITS = (
-    "server.console.pages.records.PROGRESS_SECONDS",
-    "server.console.pages.resend.PATIENCE_SECONDS",
-    "server.console.pages.selection.SUBJECT_SECONDS",
-    "server.console.queries.health.MAX_SECONDS",
-    "server.console.queries.lag.TIME_LAG_SECONDS",
-    "server.console.queries.outcomes.MAX_SECONDS",
-    "toolkit.manage.losses.MAX_SECONDS",
-    "toolkit.search.sampling.MAX_SECONDS",
-)
+from tests.server.console.support import TIME_LIMITS
 
 
 @pytest.fixture(autouse=True)

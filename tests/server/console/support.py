@@ -11,6 +11,22 @@ from ottla.server.console.app import Console
 from ottla.server.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
 
 PATIENT = replace(CLIENT_DEFAULTS, api_timeout_ms=60_000)
+TIME_LIMITS = (
+    "server.console.pages.records.PROGRESS_SECONDS",
+    "server.console.pages.resend.PATIENCE_SECONDS",
+    "server.console.pages.resend.REGISTRY_SECONDS",
+    "server.console.pages.selection.SUBJECT_SECONDS",
+    "server.console.queries.health.MAX_SECONDS",
+    "server.console.queries.lag.TIME_LAG_SECONDS",
+    "server.console.queries.letters.PAGE_SECONDS",
+    "server.console.queries.letters.SEARCH_SECONDS",
+    "server.console.queries.outcomes.MAX_SECONDS",
+    "server.console.sessions.PERMISSIONS_WAIT_SECONDS",
+    "toolkit.manage.lag_causes.MAX_SECONDS",
+    "toolkit.manage.losses.MAX_SECONDS",
+    "toolkit.search.sampling.MAX_SECONDS",
+)
+"""The limits after which a page leaves something out."""
 
 
 @asynccontextmanager

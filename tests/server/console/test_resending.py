@@ -80,9 +80,9 @@ def test_finished_letters_and_receipts_are_named_before_they_are_sent(ottla_brok
             await consumer.replay(lambda record: int(record.value), DeadLetters("dead", bad=ValueError))
         store("17")  # it has failed once more, after its receipt
         async with visiting(ottla_broker.address) as client:
-            for query, counts in (("", ["2", "1"]), ("q=17&in=value", ["2"]), ("q=still", [])):
+            for query, counts in (("", ["2", "1"]), ("q=17&in=value", ["2"]), ("q=still", []), ("unfinished=on", [])):
                 preview = await submit(client, f"/topics/dead/resend?{query}", target="t")
-                assert re.findall(r"(?:already finished|Receipts of a replay): (\d)", preview.text) == counts
+                assert re.findall(r"This sends (\d) (?:finished|receipt)", preview.text) == counts
             notes_by_offset = {0: ["finished this"], 1: ["finished this"], 2: [], 4: ["the receipt"], 6: []}
             notes_by_offset |= {3: ["marks the progress"], 5: ["marks the progress"]}
             for offset, notes in notes_by_offset.items():

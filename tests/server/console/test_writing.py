@@ -153,6 +153,29 @@ def test_an_edit_keeps_the_format_and_everything_else(ottla_broker, registry):
     asyncio.run(check())
 
 
+def test_a_resend_accepts_every_version_of_the_targets_subject_and_no_other_schema(ottla_broker, registry):
+    ottla_broker.create_topic("target", partitions=1)
+    ottla_broker.create_topic("source", partitions=1)
+
+    async def check():
+        ids = [await registry.register("target-value", Schema(f'"{name}"')) for name in ("int", "long")]
+        await registry.delete_version("target-value", 1)
+        for schema_id in [*ids, await registry.register("source-value", Schema('"string"'))]:
+            ottla_broker.produce("source", frame(schema_id, b"\x00"), key="raw, as the target has no subject for keys")
+        async with visiting(ottla_broker.address, registry=with_registry(registry.url)) as client:
+            pages = [
+                await submit(client, f"/topics/source/records/0/{one}/resend", target="target") for one in range(3)
+            ]
+            assert [page.status_code for page in pages] == [200, 200, 400]
+            preview = await submit(client, "/topics/source/resend", target="target")
+            stopped = await submit(client, preview.url)
+            assert "may fail on 1 value whose schema" in text_of(stopped.text)
+            assert len(stored(ottla_broker, "target")) == 2
+            assert "All matches were sent" in (await confirm(client, stopped)).text
+
+    asyncio.run(check())
+
+
 def test_a_resend_creates_no_topic_and_asks_before_breaking_a_schema(ottla_broker, registry):
     ottla_broker.create_topic("orders", partitions=1)
     ottla_broker.produce("t", AGED)
@@ -164,7 +187,7 @@ def test_a_resend_creates_no_topic_and_asks_before_breaking_a_schema(ottla_broke
             for target in ("absent", "_schemas", "no/name"):
                 assert list(field_errors(await submit(client, path, target=target))) == ["target"]
             stopped = await submit(client, path, target="orders")
-            assert "orders has a schema and this value has none" in stopped.text
+            assert "orders may fail on 1 value whose schema is missing" in stopped.text
             assert stored(ottla_broker, "orders") == []
             await confirm(client, stopped)
             assert "absent" not in (await client.get("/topics")).text

@@ -155,7 +155,7 @@ def test_no_announced_number_is_too_low(ottla_broker, monkeypatch, before, after
         lost = len(scene.unread(deleted))
         assert number_in(warning, r"deletes up to ([\d,]+)") >= len(deleted), warning
         for name in (scene.reader, scene.queue):
-            assert number_in(warning, rf"'{name}' has not read ([\d,]+)") >= lost, warning
+            assert number_in(warning, rf"'{name}' has yet to read up to ([\d,]+)") >= lost, warning
             _, progress = scene.measure(name)
             assert sum(progress.missed.values()) + progress.deleted_before_start >= lost
 

@@ -70,7 +70,7 @@ def test_a_malformed_count_is_refused(text, use):
 def test_a_time_is_doubted_once_it_is_further_ahead_than_a_wrong_clock(use):
     assert not doubts_of(at, f"@{NOW_MS + FIVE_MINUTES_MS}", use)
     (doubt,) = doubts_of(at, f"@{NOW_MS + FIVE_MINUTES_MS + 1}", use)
-    assert f"is in the future, so {use.harm}" in doubt
+    assert doubt.startswith(f"{use.harm}, because ")
     assert doubt.endswith(use.option)
 
 

@@ -30,6 +30,7 @@ lazy from ottla.toolkit.manage.impact import Impact, impact_of_forgetting
 lazy from ottla.toolkit.manage.offset_reset import (
     STOP_MEMBERS,
     PlannedOffset,
+    PlanOutdated,
     ResetRefused,
     TopicRequired,
     apply_reset,
@@ -108,6 +109,8 @@ def reset(
                     if dry_run
                     else apply_reset(admin, name, offsets, plan.positions, is_share=is_share)
                 )
+            except PlanOutdated as error:
+                raise Refused(f"{error}; run the command again") from None
             except ResetRefused as error:
                 raise Refused(f"{error} with --topic" if isinstance(error, TopicRequired) else str(error)) from None
         _print_changes(plan.changes, results, as_json=as_json)

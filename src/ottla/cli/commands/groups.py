@@ -34,7 +34,7 @@ from ottla.common.inputs.wording import some
 from ottla.errors import GroupIdNotFound, KafkaError, LeaderNotAvailable
 from ottla.model import TopicPartition
 from ottla.toolkit.errors import Refused
-from ottla.toolkit.manage.lag_causes import Cause, CauseKind, find_causes
+from ottla.toolkit.manage.lag_causes import Cause, CauseKind, find_causes, find_held_groups
 from ottla.toolkit.manage.topic_settings import required_in, topic_settings
 from ottla.toolkit.manage.unread import (
     NOT_STARTED,
@@ -45,6 +45,7 @@ from ottla.toolkit.manage.unread import (
     measure_all_groups,
     measure_in_detail,
 )
+from ottla.toolkit.manage.warning_text import up_to
 lazy from ottla.toolkit.manage.impact import impact_of_deleting
 
 HINT_SECONDS: Final = 5.0
@@ -96,7 +97,7 @@ def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool,
 
     Two more columns appear where they apply. "blocked" marks a queue that has stopped behind one job. With --lag,
     "missed" counts the records that were deleted before the group read them. It is "partial" if records were also
-    deleted where the group has no commit.
+    deleted where the group has no commit. With --lag, a note names each open transaction that holds a group back.
     """
 
     async def work() -> int:
@@ -146,13 +147,16 @@ async def _add_lags(admin: Admin, rows: dict[str, dict[str, object]], *, is_filt
     for row in rows.values():
         row.update(lag=None, partitions_without_commit=None)
     errors = {}
-    for group, progress in await measure_all_groups(admin):
+    measured = await measure_all_groups(admin)
+    held = await find_held_groups(admin, measured, SystemClock().wall_ms())
+    for group, progress in measured:
         name = group.group_id
         if group.state == NOT_STARTED and not is_filtered:
             rows[name] = {"group": name, "type": group.group_type, "protocol_type": "", "state": group.state}
             rows[name].update(lag=None, partitions_without_commit=len(progress.awaited))
         if name not in rows:
             continue
+        _report_causes(name, held[name])
         row = rows[name]
         row["lag"] = progress.unread
         if group.partitions:
@@ -261,7 +265,7 @@ def _report_missed(name: str, missed: Mapping[TopicPartition, int]) -> None:
         )
     else:
         warn(
-            f"group {name!r} has missed {count_text(total, 'record')} of {topics}, deleted before it read them; "
+            f"group {name!r} has missed {up_to(total, 'record')} of {topics}, deleted before it read them; "
             "the count includes any transaction markers"
         )
 
@@ -367,7 +371,7 @@ def _print_described(found: _Described) -> None:
 def _note_on(row: PartitionLag) -> str | None:
     if row.committed is not None:
         return None
-    return "no commit" if row.stored is None else f"no commit; holds {count_text(len(row.stored), 'record')}"
+    return "no commit" if row.stored is None else f"no commit; holds {up_to(len(row.stored), 'record')}"
 
 
 # ---- members

@@ -59,6 +59,7 @@ lazy from ottla.toolkit.manage.shortfalls import find_shortfalls
 lazy from ottla.toolkit.manage.sizes import topic_sizes
 lazy from ottla.toolkit.manage.topic_settings import required_in
 lazy from ottla.toolkit.manage.unread import RequiredGroup, certainly_missed, measure_required
+lazy from ottla.toolkit.manage.warning_text import up_to
 
 
 @click.group()
@@ -353,12 +354,12 @@ def _progress_text(group: RequiredGroup) -> str:
     if group.unread is None:
         cause = "a partition is unavailable" if group.error is None else describe_error(group.error)
         return f"unread records unknown: {cause}"
-    facts = [count_text(group.unread, "unread record")]
+    facts = [up_to(group.unread, "unread record")]
     if not group.has_offsets:
         facts.append("no offsets yet")
     partial = "; the count is partial" if group.deleted_before_start else ""
     if missed := certainly_missed(group.missed):
-        facts.append(f"{missed:,} missed (deleted before it read them{partial})")
+        facts.append(f"up to {missed:,} missed (deleted before it read them{partial})")
     elif deleted := sum(group.missed.values()):
         facts.append(f"{count_text(deleted, 'deleted offset')} not passed (transaction markers or unread records)")
     if group.deleted_before_start:

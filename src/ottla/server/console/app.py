@@ -33,7 +33,7 @@ from ottla.server.console.pages import (
     transactions,
 )
 from ottla.server.console.problems import EXPECTED, Rejected, explain
-from ottla.server.console.sessions import VERIFY_SECONDS, Sessions
+from ottla.server.console.sessions import PERMISSIONS_SECONDS, VERIFY_SECONDS, Sessions
 from ottla.server.console.settings import ConsoleSettings
 from ottla.server.console.static_files import static_routes
 from ottla.server.console.visit import Page, Visit, cookie_name
@@ -89,6 +89,8 @@ ACTIONS: Final[Mapping[str, Page]] = {
 """The pages that change the cluster. A read-only console refuses them."""
 _INTERRUPTED: Final[Mapping[Page, str]] = {export.download: "download", records.tail: "tail", resend.progress: "resend"}
 """What the end of a login interrupts on a page, besides its form."""
+_ABOUT_CLUSTER: Final = (security.users, security.acls, brokers.index)
+"""The pages whose own actions and links depend on the permissions on the cluster, which they therefore read anew."""
 
 
 class Console:
@@ -136,6 +138,8 @@ class Console:
                     await session.verify(VERIFY_SECONDS if visit.is_refresh else 0)
                     if not visit.needs_login:
                         visit.health = await session.health.read(is_refresh=visit.is_refresh)
+                        max_age_seconds = 0 if page in _ABOUT_CLUSTER else PERMISSIONS_SECONDS
+                        visit.offers.forbidden_on_cluster = await session.forbidden_on_cluster(max_age_seconds)
                 with Doubts(visit.doubts.append).applied():
                     return await page(visit)
         except ClientDisconnect:
@@ -144,6 +148,7 @@ class Console:
             if isinstance(error, SaslAuthenticationFailed) and session.user is not None:  # revoked or expired
                 self._sessions.end(session)
                 return await _without_login(visit, page)
+            visit.has_unsent_form = visit.is_post and not visit.needs_login
             problem = explain(error, are_brokers_reachable=bool(visit.health.reports) and not visit.health.unanswered)
             return visit.render("problem.html", problem.status, problem=problem)
 
@@ -151,7 +156,6 @@ class Console:
 async def _accept_form(visit: Visit) -> None:
     await visit.read_form(MAX_LOGIN_BYTES if visit.needs_login else MAX_FORM_BYTES)
     if not secrets.compare_digest(visit.form.get("csrf", "").encode(), visit.session.csrf_token.encode()):
-        visit.has_unsent_form = not visit.needs_login
         raise Rejected(
             "The form was not sent, because it was opened under a login that has ended, or before a restart.", 403
         )

@@ -24,6 +24,11 @@ def number(value: float | None) -> str:
     return f"{value:.2g}" if 0 < value < 10 else f"{round(value):,}"
 
 
+def up_to(count: int | None) -> str:
+    """Format a count of offsets as one of records. An offset may also hold a transaction marker, or nothing."""
+    return f"up to {count:,}" if count else number(count)
+
+
 def size(value: float | None) -> str:
     return _scaled(value, 1024, (" B", " KiB", " MiB", " GiB", " TiB", " PiB"))
 

@@ -5,8 +5,8 @@ warning was about. If the visitor is warned of a retention of one day and then t
 """
 
 import hmac
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 from starlette.responses import Response
@@ -14,6 +14,7 @@ from starlette.responses import Response
 from ottla.common.inputs.doubts import Doubt, Doubts
 from ottla.server.console.problems import EXPECTED, Rejected, explain
 from ottla.server.console.visit import Visit
+from ottla.toolkit.manage.warning_text import join_sentences
 
 
 class FormField(NamedTuple):
@@ -99,13 +100,19 @@ def _fingerprint(visit: Visit) -> str:
     return hmac.new(visit.session.csrf_token.encode(), text.encode(), "sha256").hexdigest()
 
 
-def _stopping_at_doubts(visit: Visit) -> AbstractContextManager[None]:
+@contextmanager
+def _stopping_at_doubts(visit: Visit) -> Iterator[None]:
     if is_confirmed(visit):
-        return nullcontext()
-    way_on = f"if that is meant, tick “{ANYWAY.label}”"
+        yield
+        return
+    way_on = f"to go ahead, tick “{ANYWAY.label}”"
     if visit.form.get(ANYWAY.name):
-        way_on = f"you have confirmed other values; {way_on} again"
-    return Doubts(visit.doubts.append, way_on=way_on).applied()
+        way_on = f"you have confirmed other values. To go ahead with these, tick “{ANYWAY.label}” again"
+    try:
+        with Doubts(visit.doubts.append, way_on=way_on).applied():
+            yield
+    except Doubt as doubt:  # a command gives the way on in brackets, and a page gives it a sentence
+        raise Doubt(join_sentences([str(doubt).removesuffix(f" ({way_on})"), way_on]) + ".") from None
 
 
 def encode_fields(visit: Visit, encoders: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:

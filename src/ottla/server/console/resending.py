@@ -23,14 +23,16 @@ from ottla.client.errors import RefusedWithBatch
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.client.worker.letters.letter_format import is_letter
 from ottla.common.inputs.wording import count_text
 from ottla.common.records.record import Record
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError, MessageTooLarge, RecordListTooLarge
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.server.console.problems import EXPECTED, PageProblem, Rejected, explain
 from ottla.server.console.queries.browsing import RecordRow, Search, examine_all, row_of
-from ottla.server.console.queries.letters import Replayed
-from ottla.toolkit.search.decoding import Decoder, lacks_schema
+from ottla.server.console.queries.letters import is_receipt, read_letters
+from ottla.server.console.queries.writing import UsedSchemas
+from ottla.toolkit.search.decoding import Decoder
 from ottla.toolkit.search.fetching import Ranges, count, log_ranges, read_ranges
 from ottla.toolkit.search.unexamined import Unexamined
 
@@ -104,8 +106,9 @@ class Resend:
     """One job and its progress.
 
     Attributes:
-        without_schema: How many matching values name no schema.
-        finished_letters: How many matches are dead letters that a replay has finished.
+        schemas: The schemas that the matches name.
+        finished_letters: How many matches are dead letters that a replay would not run.
+        knows_letters: False if `finished_letters` may be too low.
         receipts: How many matches are the receipts of a replay.
         missing: How many matches were deleted before they could be sent.
         refusals: The first of the `refused` records, as partition, offset and reason.
@@ -119,8 +122,10 @@ class Resend:
         self.unexamined = Unexamined()
         self.rows: list[RecordRow] = []
         self.offsets = count(plan.ranges)
-        self.examined = self.matches = self.without_schema = self.sent = self.missing = self.refused = 0
+        self.examined = self.matches = self.sent = self.missing = self.refused = 0
+        self.schemas = UsedSchemas()
         self.finished_letters = self.receipts = 0
+        self.knows_letters = True
         self.refusals: list[tuple[int, int, str]] = []
         self._login = login
         self._admin = login.admin
@@ -194,24 +199,30 @@ class Resend:
     async def _find(self, decoder: Decoder) -> None:
         search = replace(self.plan.search, isolation=IsolationLevel.READ_COMMITTED)
         records = examine_all(self._admin.cluster, self.plan.ranges, search, decoder, self.unexamined)
-        replayed = Replayed()
+        has_letters = False
         async for run, record, fields in records:
             if self._stops:
                 return
             await self._login.allow_work()
             self.examined += 1
-            replayed.add(run.partition, record, is_match=fields is not None)
             if fields is None:
                 continue
             if self.matches == MAX_MATCHES:
                 raise Rejected(f"More than {MAX_MATCHES:,} records match. Narrow the search.")
             self.matches += 1
-            self.without_schema += lacks_schema(record)
+            self.schemas.add(record.key, record.value, record.headers)
+            self.receipts += is_receipt(record)
+            has_letters = has_letters or is_letter(record)
             self._pending[run.partition].append(record.offset)
             if len(self.rows) < PREVIEW_ROWS:
                 self.rows.append(row_of(run, record, fields, search.columns))
-        self.finished_letters, self.receipts = replayed.letters, replayed.receipts
-        self.phase = Phase.READY if self.matches else Phase.DONE
+        if has_letters:
+            letters = await read_letters(self._admin, self.plan.source, is_patient=True)
+            places = ((key.partition, offset) for key, offsets in self._pending.items() for offset in offsets)
+            self.finished_letters = sum(place in letters.done for place in places)
+            self.knows_letters = letters.is_complete
+        if not self._stops:
+            self.phase = Phase.READY if self.matches else Phase.DONE
 
     async def _send_all(self) -> None:
         source = self.plan.source

@@ -1,8 +1,10 @@
 """Logins. Each has its own Kafka connections and cached data, so the broker's ACLs decide all that it sees."""
 
 import asyncio
+import math
 import secrets
 from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -15,6 +17,7 @@ from ottla.server.console.queries.health import HealthWatch
 from ottla.server.console.resending import Resender, ResendLog, Resends
 from ottla.server.console.settings import ConsoleSettings
 from ottla.server.web.logins import LoginListener, log_in, log_in_again
+from ottla.toolkit.manage.permissions import Forbidden, forbidden_on_cluster
 
 IDLE_SECONDS: Final = 3600
 LIFETIME_SECONDS: Final = 12 * 3600
@@ -23,6 +26,10 @@ VERIFY_SECONDS: Final = 5
 """How often the credentials are checked while a page only refreshes itself."""
 WORK_VERIFY_SECONDS: Final = 1
 """How often they are checked during a resend or a download."""
+PERMISSIONS_SECONDS: Final = 60
+"""How often the permissions on the cluster are read for the sidebar. A broker may log each reading as a denial."""
+PERMISSIONS_WAIT_SECONDS: Final = 2.0
+"""How long a page waits for them. During an outage, it must still show the brokers' problems."""
 
 
 class VisitorSession:
@@ -40,6 +47,8 @@ class VisitorSession:
         self.has_ended = False
         self.used_at = self._started_at = self._verified_at = clock.monotonic()
         self._clock = clock
+        self._forbidden: Forbidden = frozenset()
+        self._forbidden_at = -math.inf
 
     @property
     def has_expired(self) -> bool:
@@ -54,6 +63,16 @@ class VisitorSession:
         if self.user is not None and now - self._verified_at >= max_age_seconds:
             await log_in_again(self.bootstrap, self.admin)
             self._verified_at = now
+
+    async def forbidden_on_cluster(self, max_age_seconds: float) -> Forbidden:
+        """Return what this identity may not do on the cluster, as far as a broker has reported it."""
+        now = self._clock.monotonic()
+        if now - self._forbidden_at >= max_age_seconds:
+            self._forbidden_at = now
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PERMISSIONS_WAIT_SECONDS):
+                    self._forbidden = await forbidden_on_cluster(self.admin)
+        return self._forbidden
 
     async def allow_work(self) -> None:
         """Raise `KafkaError` if the login has ended. Long work calls this often, since its page may be closed."""

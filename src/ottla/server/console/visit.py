@@ -13,6 +13,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from ottla._version import __version__
 from ottla.client.registry.client import RegistryClient
 from ottla.server.console import formats
+from ottla.server.console.offers import Offers
 from ottla.server.console.problems import Rejected
 from ottla.server.console.queries.health import findings_in
 from ottla.server.console.queries.registry import registry_client
@@ -59,6 +60,7 @@ _TEMPLATES: Final = Environment(
 _TEMPLATES.globals.update(version=__version__)
 _TEMPLATES.filters.update(
     number=formats.number,
+    up_to=formats.up_to,
     size=formats.size,
     duration=formats.duration,
     moment=formats.moment,
@@ -89,11 +91,12 @@ class Visit:
         self.is_refresh = "x-refresh" in request.headers and not self.is_post
         self.can_write = not settings.is_read_only
         self.needs_login = bool(settings.mechanisms) and session is sessions.anonymous
+        self.offers = Offers(self.admin)
         self.form: Mapping[str, str] = {}
         self.doubts: list[str] = []
         """The likely mistakes in this request, which the page shows."""
         self.has_unsent_form = False
-        """Whether a form has just been turned away for its login. The browser then keeps what was typed."""
+        """Whether a form has been turned away, and is not shown again. The browser then keeps what was typed."""
         self.health = ClusterHealth()
         """What the brokers have told this visitor. It stays empty until the visitor's login has been checked."""
 

@@ -18,6 +18,7 @@ from ottla.client.requests.leaders import call_leaders
 from ottla.errors import KafkaError
 from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.toolkit.manage.sizes import partitions_of
+lazy from ottla.client.admin.share_groups import ShareOffset
 lazy from ottla.client.requests.fetch_session import FetchPosition
 lazy from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
 lazy from ottla.common.protocol.messages.fetch import PartitionData
@@ -60,6 +61,19 @@ async def count_unread(
     # Many consumers commit the offset after their last record. In a transactional topic a marker has that offset, so
     # a group that has read everything still has a lag of 1.
     return count - len(await _find_markers(admin, single_offsets))
+
+
+def count_repeated_jobs(progress: ShareOffset, new_offset: int, end_offset: int) -> int:
+    """Return at most how many finished jobs a share group runs again after a reset to `new_offset`.
+
+    A reset forgets the jobs that were finished beyond the start offset. The coordinator reports how many there are,
+    but not which. If it reports no lag, any of them may be finished.
+    """
+    if progress.start_offset is None:
+        return 0
+    finished_beyond_start = max(0, end_offset - progress.start_offset - (progress.lag or 0))
+    rewound = max(0, progress.start_offset - new_offset)
+    return min(rewound + finished_beyond_start, end_offset - new_offset)
 
 
 async def find_without_records(admin: Admin, rows: Iterable[PartitionLag]) -> set[TopicPartition]:

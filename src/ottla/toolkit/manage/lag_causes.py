@@ -7,14 +7,15 @@ left out, so the search for causes never fails.
 import asyncio
 import shlex
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import GroupDescription, MemberDescription
-from ottla.client.admin.lag import PartitionLag
+from ottla.client.admin.lag import GroupLag, PartitionLag
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.common.health.report import ReportedProblem
 from ottla.common.inputs.times import format_time
@@ -23,13 +24,19 @@ from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.toolkit.manage.backlog import find_without_records
 from ottla.toolkit.manage.health import ClusterHealth
+from ottla.toolkit.manage.permissions import topic_denials
+from ottla.toolkit.manage.sizes import partitions_of
+from ottla.toolkit.manage.unread import GroupProgress
 lazy from ottla.client.admin.transactions import TransactionDescription
 
 type _Transaction = TransactionDescription
 """A `NamedTuple` evaluates the types of its fields. The alias keeps that from running the lazy import."""
 
 MAX_SECONDS: Final = 3.0
+STUCK_MS: Final = 60_000
+"""Waiting for a transaction is normal. But with Kafka's default timeout, no transaction is open for this long."""
 _REBALANCING: Final = ("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling")
+_RUNNING: Final = ("Stable", *_REBALANCING)
 
 
 class CauseKind(StrEnum):
@@ -42,11 +49,15 @@ class CauseKind(StrEnum):
 
 
 class Cause(NamedTuple):
-    """One cause. `transaction` is the open one, if the user may describe it."""
+    """One cause. `transaction` is the open one, if the user may describe it.
+
+    `is_stuck` means that the group is running, and has read up to a transaction that has been open for `STUCK_MS`.
+    """
 
     kind: CauseKind
     text: str
     transaction: _Transaction | None = None
+    is_stuck: bool = False
 
     @property
     def remedy(self) -> str | None:
@@ -56,21 +67,54 @@ class Cause(NamedTuple):
         return shlex.join(["ottla", "transactions", "abort", self.transaction.transactional_id])
 
 
+class _OpenTransaction(NamedTuple):
+    """The oldest open transaction of a partition. `owner` is None if the user may not describe it."""
+
+    start_offset: int
+    owner: _Transaction | None
+
+    def age_ms(self, now_ms: int) -> int:
+        """Return 0 if the age is unknown."""
+        return max(0, now_ms - self.owner.start_time_ms) if self.owner and self.owner.start_time_ms else 0
+
+
+type _OpenTransactions = Mapping[TopicPartition, _OpenTransaction]
+
+
 async def find_causes(
     admin: Admin, group: GroupDescription, rows: Sequence[PartitionLag], health: ClusterHealth, now_ms: int
 ) -> list[Cause]:
     """Return the known causes of a group's lag. A rebalance and a blockage are named even if no record waits yet."""
-    without_records: set[TopicPartition] = set()
-    with suppress(TimeoutError):
-        async with asyncio.timeout(MAX_SECONDS):
-            without_records = await find_without_records(admin, rows)
+    without_records = await _find_only_markers(admin, rows)
     behind = [row for row in rows if row.unread and row.partition not in without_records]
     causes = _causes_among_members(group, behind)
     if without_records:
         text = f"only transaction markers and aborted records remain in {some(sorted(without_records))}"
         causes.append(Cause(CauseKind.NO_RECORDS, text))
     causes += [Cause(CauseKind.BLOCKED, describe_blockage(one)) for one in health.blockages(group.group_id)]
-    return causes + await _find_open_transactions(admin, behind, now_ms)
+    found = await _find_open_transactions(admin, {row.partition: row.high_watermark or 0 for row in behind})
+    return causes + await _causes_among_transactions(admin, group.state, behind, found, now_ms)
+
+
+async def find_held_groups(
+    admin: Admin, measured: Sequence[tuple[GroupLag, GroupProgress]], now_ms: int, topic: str | None = None
+) -> dict[str, list[Cause]]:
+    """Return the open transactions that each group has not passed, in all topics or in one. They are looked up once."""
+    topics = [one for one in admin.cluster.topics.values() if topic in (None, one.name) and not one.is_internal]
+    ends = await available_offsets(admin.cluster, partitions_of(topics) if measured else (), LATEST_TIMESTAMP)
+    found = await _find_open_transactions(admin, ends)
+    rows = {one.group_id: {row.partition: row for row in one.partitions} | more.awaited for one, more in measured}
+    if any(one.age_ms(now_ms) > STUCK_MS for one in found.values()):
+        # A group that has waited since its start has no commit there, so only its members show that it reads the
+        # partition. That takes a request for each group, so it is asked only now.
+        running = [one.group_id for one, _ in measured if one.state in _RUNNING and one.error is None]
+        for name, group in (await admin.groups.describe(running)).items():
+            for partition in () if isinstance(group, KafkaError) else group.assigned:
+                rows[name].setdefault(partition, PartitionLag(partition, None, None, None, None))
+    return {
+        one.group_id: await _causes_among_transactions(admin, one.state, rows[one.group_id].values(), found, now_ms)
+        for one, _ in measured
+    }
 
 
 def describe_blockage(problem: ReportedProblem) -> str:
@@ -114,42 +158,28 @@ def _name(members: Sequence[MemberDescription]) -> str:
     )
 
 
-async def _find_open_transactions(admin: Admin, behind: Sequence[PartitionLag], now_ms: int) -> list[Cause]:
+async def _find_open_transactions(admin: Admin, ends: Mapping[TopicPartition, int]) -> _OpenTransactions:
+    """`ends` are high watermarks that were read earlier, so that a new record is not taken for a transaction."""
     starts: Mapping[TopicPartition, int] = {}
     owners: Mapping[TopicPartition, TransactionDescription] = {}
     with suppress(KafkaError, TimeoutError):
         async with asyncio.timeout(MAX_SECONDS):
-            starts = await _find_starts(admin, behind)
+            stable = await available_offsets(admin.cluster, ends, LATEST_TIMESTAMP, IsolationLevel.READ_COMMITTED)
+            starts = {partition: offset for partition, offset in stable.items() if offset < ends[partition]}
             owners = await _find_owners(admin, starts) if starts else {}
-
-    held: defaultdict[str | None, list[TopicPartition]] = defaultdict(list)
-    for partition in sorted(starts):
-        held[owners[partition].transactional_id if partition in owners else None].append(partition)
-    return [_transaction_cause(owners.get(partitions[0]), partitions, now_ms) for partitions in held.values()]
-
-
-async def _find_starts(admin: Admin, behind: Sequence[PartitionLag]) -> dict[TopicPartition, int]:
-    """Return the offset at which an open transaction starts, in each partition where the group has not passed it.
-
-    A group that has passed it reads uncommitted records. The offsets are looked up after the rows' high watermarks, so
-    that a record which is written in between is not taken for a transaction.
-    """
-    partitions = [row.partition for row in behind]
-    stable = await available_offsets(admin.cluster, partitions, LATEST_TIMESTAMP, IsolationLevel.READ_COMMITTED)
-    return {
-        row.partition: stable[row.partition]
-        for row in behind
-        if row.partition in stable and (row.committed or 0) <= stable[row.partition] < (row.high_watermark or 0)
-    }
+    return {partition: _OpenTransaction(offset, owners.get(partition)) for partition, offset in starts.items()}
 
 
 async def _find_owners(
     admin: Admin, starts: Mapping[TopicPartition, int]
 ) -> dict[TopicPartition, TransactionDescription]:
     """Return the transaction that starts at each offset, if the user may see it."""
+    # A broker logs each denial, and the console's overview comes here every two seconds. So ask only where allowed.
+    denials = await topic_denials(admin, {partition.topic for partition in starts}, Operation.READ)
+    readable = [partition for partition in starts if partition.topic not in denials]
     producer_ids = {
         partition: producer.producer_id
-        for partition, producers in (await admin.replicas.producers(starts)).items()
+        for partition, producers in (await admin.replicas.producers(readable)).items()
         if not isinstance(producers, KafkaError)
         for producer in producers
         if producer.txn_start_offset == starts[partition]
@@ -157,7 +187,8 @@ async def _find_owners(
     if not producer_ids:
         return {}
     listed = await admin.transactions.list_transactions(states=["Ongoing"], producer_ids=set(producer_ids.values()))
-    described = {one.producer_id: await admin.transactions.describe(one.transactional_id) for one in listed}
+    owners = await asyncio.gather(*(admin.transactions.describe(one.transactional_id) for one in listed))
+    described = {one.producer_id: one for one in owners}
     return {
         partition: described[producer_id]
         for partition, producer_id in producer_ids.items()
@@ -165,12 +196,37 @@ async def _find_owners(
     }
 
 
-def _transaction_cause(
-    owner: TransactionDescription | None, partitions: Sequence[TopicPartition], now_ms: int
-) -> Cause:
-    effect = f"holds back readers of committed records in {some(partitions)}"
-    if owner is None:
-        return Cause(CauseKind.TRANSACTION, f"an open transaction {effect}; see `ottla transactions list`")
-    age_seconds = max(0, now_ms - (owner.start_time_ms or now_ms)) // 1000
-    text = f"the transaction {owner.transactional_id!r} has been open for {age_seconds:,} s, and {effect}"
-    return Cause(CauseKind.TRANSACTION, text, owner)
+async def _causes_among_transactions(
+    admin: Admin, state: str, rows: Iterable[PartitionLag], found: _OpenTransactions, now_ms: int
+) -> list[Cause]:
+    """Name each transaction whose start the group has not passed. To pass it, a group must read uncommitted records."""
+    held: defaultdict[str | None, list[PartitionLag]] = defaultdict(list)
+    for row in rows:
+        if (one := found.get(row.partition)) and (row.committed or 0) <= one.start_offset:
+            held[one.owner and one.owner.transactional_id].append(row)
+    causes = []
+    for name, held_rows in held.items():
+        effect = f"holds back readers of committed records in {some(sorted(row.partition for row in held_rows))}"
+        transaction = found[held_rows[0].partition]
+        age_ms = transaction.age_ms(now_ms)
+        text = f"the transaction {name!r} has been open for {age_ms // 1000:,} s, and {effect}"
+        if name is None:
+            text = f"an open transaction {effect}; see `ottla transactions list`"
+        is_stuck = state in _RUNNING and age_ms > STUCK_MS and await _has_reached(admin, held_rows, found)
+        causes.append(Cause(CauseKind.TRANSACTION, text, transaction.owner, is_stuck))
+    return causes
+
+
+async def _has_reached(admin: Admin, rows: Sequence[PartitionLag], found: _OpenTransactions) -> bool:
+    """Return False if, in each of these partitions, the group still has records to read before the transaction."""
+    before = [row._replace(high_watermark=found[row.partition].start_offset) for row in rows]
+    if any(row.committed is None or not row.unread for row in before):
+        return True
+    return bool(await _find_only_markers(admin, before))
+
+
+async def _find_only_markers(admin: Admin, rows: Sequence[PartitionLag]) -> set[TopicPartition]:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(MAX_SECONDS):
+            return await find_without_records(admin, rows)
+    return set()

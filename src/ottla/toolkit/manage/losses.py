@@ -15,7 +15,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.lag import PartitionLag, measure_without_commits
 from ottla.client.network.metadata import TopicInfo
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
-from ottla.common.inputs.wording import count_text, some
+from ottla.common.inputs.wording import some
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 from ottla.toolkit.manage.sizes import partitions_of, total
@@ -39,16 +39,15 @@ class Loss:
     required_groups: set[str] = field(default_factory=set)
     has_all_groups: bool = False
 
-    def describe(self) -> str:
-        """Return a phrase such as "up to 40 records of orders (group 'billing' has not read 37 of them)"."""
-        records = "records" if self.records is None else f"up to {count_text(self.records, 'record')}"
+    def describe_groups(self) -> list[str]:
+        """Return sentences such as "group 'billing' has yet to read up to 37 of them"."""
         behind = sorted(((count, name) for name, count in self.by_group.items() if count), reverse=True)
-        groups = [f"{self._label(name)} has not read {count:,} of them" for count, name in behind]
+        sentences = [f"{self._label(name)} has yet to read up to {count:,} of them" for count, name in behind]
         if unknown := [self._label(name) for name, count in self.by_group.items() if count is None]:
-            groups.append(f"{some(unknown)} could not be checked")
+            sentences.append(f"{some(unknown)} could not be checked")
         if not self.has_all_groups:
-            groups.append("there may be groups that could not be checked")
-        return f"{records} of {some(sorted(self.topics))}" + (f" ({', '.join(groups)})" if groups else "")
+            sentences.append("there may be groups that could not be checked")
+        return sentences
 
     def _label(self, name: str) -> str:
         return f"the required group {name!r}" if name in self.required_groups else f"group {name!r}"

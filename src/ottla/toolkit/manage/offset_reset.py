@@ -5,6 +5,9 @@ consumer would start there wherever its own settings say, and not where the oper
 
 A plan holds only while the group stands where it stood. Suppose that "to the end" was planned at offset 10, and a
 worker has since finished jobs 10 to 12. Applying the plan would move the queue back, and run those jobs again.
+
+A plan also holds only while its offsets are in the log. Suppose that "to the start" was planned at offset 0, and the
+log has since been trimmed to 5. A consumer would find offset 0 out of range, and by default skip to the end.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -15,18 +18,20 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
+from ottla.client.admin.lag import measure_without_commits
 from ottla.client.admin.share_groups import ShareOffset
 from ottla.client.requests.results import or_raise
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
 from ottla.common.inputs.wording import count_text, some
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
-from ottla.toolkit.manage.backlog import count_unread
+from ottla.toolkit.manage.backlog import count_repeated_jobs, count_unread
 from ottla.toolkit.manage.impact import Impact
 from ottla.toolkit.manage.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.toolkit.manage.sizes import partitions_of
 from ottla.toolkit.manage.topic_settings import required_in, topic_settings
 from ottla.toolkit.manage.unread import measure_topics_of, share_offsets
+from ottla.toolkit.manage.warning_text import up_to
 
 EMPTY: Final = "Empty"
 STOP_MEMBERS: Final = "stop them first (a member that was killed leaves when its session times out, usually after 45 s)"
@@ -40,8 +45,8 @@ class TopicRequired(ResetRefused):
     """The group has no offsets, so the reset must name a topic."""
 
 
-class GroupMoved(ResetRefused):
-    """The group has moved since the reset was planned."""
+class PlanOutdated(ResetRefused):
+    """The group has moved since the reset was planned, or a log no longer has its planned offset."""
 
 
 class GroupPositions(NamedTuple):
@@ -104,8 +109,8 @@ async def plan_reset(
     notes: list[str] = []
     if not is_share and group is None and await has_share_settings(admin, name):
         harms.append(
-            f"group {name!r} has the settings of a share group, but a reset creates it as a consumer group, which "
-            "share consumers cannot join, unless you declare it a queue (on the command line, with --share)"
+            f"share consumers could not join group {name!r}, because a reset creates it as a consumer group. It has "
+            "the settings of a share group, so declare it a queue, on the command line with --share"
         )
     standing = await admin.groups.lag(name)  # first, so that any move during the planning outdates the plan
     positions = GroupPositions(_digest(standing), _count_finished_jobs(standing, standing))
@@ -147,7 +152,7 @@ def _find_offsets_beyond_the_end(changes: Sequence[PlannedOffset]) -> list[str]:
     for change in changes:
         is_clamped_to_end = change.remark is not None and change.offset == change.row.high_watermark
         if is_clamped_to_end and change.skipped:
-            return [f"{change.row.partition} {change.remark}, so {RESET.harm}; to do that, reset it to the end"]
+            return [f"{RESET.harm}, because {change.row.partition} {change.remark}. To do that, reset it to the end"]
     return []
 
 
@@ -167,23 +172,10 @@ async def _find_skips_to_a_time(admin: Admin, changes: Sequence[PlannedOffset], 
         offsets = {one.row.partition: one.offset for one in skipping}
         if count := await count_unread(admin, [one.row for one in skipping], offsets):
             harms.append(
-                f"the group has not reached that time in {some(offsets)}, so the reset moves it forward there and "
-                f"skips up to {count_text(count, 'unread record')}"
+                f"the reset skips {up_to(count, 'unread record')}, because the group has not reached that time in "
+                f"{some(offsets)}"
             )
     return harms
-
-
-def count_repeated_jobs(progress: ShareOffset, new_offset: int, end_offset: int) -> int:
-    """Return at most how many finished jobs a share group runs again after a reset to `new_offset`.
-
-    A reset forgets the jobs that were finished beyond the start offset. The coordinator reports how many there are,
-    but not which. If it reports no lag, any of them may be finished.
-    """
-    if progress.start_offset is None:
-        return 0
-    finished_beyond_start = max(0, end_offset - progress.start_offset - (progress.lag or 0))
-    rewound = max(0, progress.start_offset - new_offset)
-    return min(rewound + finished_beyond_start, end_offset - new_offset)
 
 
 def _find_repeated_jobs(changes: Sequence[PlannedOffset], progress: Mapping[TopicPartition, ShareOffset]) -> list[str]:
@@ -196,7 +188,7 @@ def _find_repeated_jobs(changes: Sequence[PlannedOffset], progress: Mapping[Topi
         return []
     topics = some(sorted({partition.topic for partition, count in counts.items() if count}))
     return [
-        f"the reset makes up to {count_text(total, 'finished job')} of {topics} run again, because a share group then "
+        f"the reset makes {up_to(total, 'finished job')} of {topics} run again, because a share group then "
         "gets every job from its new offset on"
     ]
 
@@ -224,7 +216,17 @@ async def _check_has_not_moved(admin: Admin, name: str, planned: GroupPositions)
     """Compare a low count of finished jobs with the plan's high one, so that new jobs never look like a move."""
     earlier, later = await admin.groups.lag(name), await admin.groups.lag(name)
     if _digest(later) != planned.digest or _count_finished_jobs(earlier, later) > planned.finished_jobs:
-        raise GroupMoved(f"group {name!r} has moved since the reset was planned, so nothing was reset")
+        raise PlanOutdated("nothing was reset, because the group has moved since the preview")
+
+
+async def _check_are_in_log(admin: Admin, offsets: Mapping[TopicPartition, int]) -> None:
+    """The end of a log is a valid offset too."""
+    for row in await measure_without_commits(admin.cluster, list(offsets)):
+        offset = offsets[row.partition]
+        if row.stored is None:
+            raise PlanOutdated(f"nothing was reset, because {row.partition} has become unavailable")
+        if not row.stored.start <= offset <= row.stored.stop:
+            raise PlanOutdated(f"nothing was reset, because {row.partition} no longer has the offset {offset}")
 
 
 async def apply_reset(
@@ -234,6 +236,7 @@ async def apply_reset(
     group = await find_group(admin, name)
     _check_is_idle(group)
     await _check_has_not_moved(admin, name, planned)
+    await _check_are_in_log(admin, offsets)
     if is_share or (group is not None and group.group_type == SHARE):
         return await admin.share_groups.alter_offsets(name, offsets, return_errors=True)
     return await admin.groups.commit(name, offsets, return_errors=True)

@@ -98,7 +98,7 @@ def parse_position(text: str, use: Use, now_ms: int) -> Position:
 def _checked_time(text: str, use: Use, now_ms: int) -> int:
     time_ms = parse_time(text, now_ms)
     if use.harm and time_ms > now_ms + _MAX_AHEAD_MS:
-        doubt(f"{format_time(time_ms)} is in the future, so {use.harm}", use.harm, option=use.option)
+        doubt(f"{use.harm}, because {format_time(time_ms)} is in the future", use.harm, option=use.option)
     elif text.isdecimal() and not is_plausible(time_ms):
         option = "for an offset, leave out the @" if Anchor.OFFSET in use.kinds else ""
         doubt(f"{text} is a time in the first days of 1970", option=option)

@@ -179,16 +179,18 @@ async def _add_deletion(
 async def _find_expiring(
     admin: Admin, logs: Mapping[TopicPartition, range], old: Retention, new: Retention, now_ms: int
 ) -> dict[TopicPartition, range]:
-    """Return the offsets that a shorter `retention.ms`, or the removal of a required group, soon deletes."""
+    """Return the offsets that a shorter `retention.ms`, or the removal of a required group, soon deletes.
+
+    They begin at the start of the log, because a search by time does not find the records that have no timestamp.
+    """
     partitions = list(logs)
-    first = await available_offsets(admin.cluster, partitions, 0)  # compaction may have removed the start offset
     recent = await available_offsets(admin.cluster, partitions, now_ms + SOON_MS - new.age_ms)
     future = await available_offsets(admin.cluster, partitions, now_ms + SOON_MS)
     kept_after = await _first_unread(admin, new.required_groups, partitions)
     kept_before = {} if new.age_ms < old.age_ms else await _first_unread(admin, old.required_groups, partitions)
     expiring = {}
     for partition, log in logs.items():
-        start = max(log.start, first.get(partition, -1), kept_before.get(partition, -1))
+        start = max(log.start, kept_before.get(partition, -1))
         first_recent = recent.get(partition, -1)
         # A record from the future keeps nothing, because a broker then goes by the age of the segment's file.
         if first_recent < 0 or first_recent == future.get(partition) or new.age_ms <= SOON_MS:

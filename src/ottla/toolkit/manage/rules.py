@@ -21,6 +21,7 @@ from ottla.common.inputs.doubts import Doubts, Refusal, doubt, doubt_unless_forc
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.model import SHARE_GROUP_STATE_TOPIC
 from ottla.toolkit.manage.internal_topics import harm_if_internal
+from ottla.toolkit.manage.warning_text import join_sentences
 lazy from ottla.acls import Acl, Permission
 lazy from ottla.client.security.sasl import SaslPlain, SaslScram
 lazy from ottla.common.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
@@ -62,7 +63,7 @@ def as_one_doubt() -> Iterator[None]:
     with Doubts(problems.append).applied():
         yield
     if problems:
-        doubt("; ".join(problems))
+        doubt(join_sentences(problems))
 
 
 def parse_principal(text: str) -> str:
@@ -135,7 +136,7 @@ def check_not_own_user(admin: Admin, names: Collection[str], mechanism: str | No
     if not isinstance(login, SaslScram | SaslPlain) or login.username not in names:
         return
     if mechanism is None or (isinstance(login, SaslScram) and login.mechanism == mechanism):
-        doubt(f"you are logged in as {login.username}, so you lock yourself out; ask another administrator to do this")
+        doubt(f"you lock yourself out, because you are logged in as {login.username}; ask another administrator")
 
 
 def check_password(password: str) -> None:
@@ -203,7 +204,7 @@ async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str
             known.update(await required_groups(admin, topic))
             known.update(group.group_id for group in await admin.groups.list_groups())
     if unknown := [name for name in names if name not in known]:
-        doubt(describe_misspelling(unknown[0]))
+        doubt(f"the groups that you mean may lose records, because {describe_misspelling(unknown[0])}")
 
 
 def check_retention(settings: Mapping[str, str | None]) -> None:
@@ -214,11 +215,13 @@ def check_retention(settings: Mapping[str, str | None]) -> None:
             continue
         number, what = int(text), name.removeprefix("log.")
         if what == "retention.ms" and _is_in_larger_unit(number):
-            problems.append(f"{name}={text} counts milliseconds, so it deletes records after {number / 1000:g} seconds")
+            problems.append(
+                f"the broker deletes records after {number / 1000:g} seconds, because {name}={text} counts milliseconds"
+            )
         if what == "retention.bytes" and number < PLAUSIBLE_LIMIT_BYTES:
-            problems.append(f"{name}={text} keeps less than 1 MiB")
+            problems.append(f"the broker keeps less than 1 MiB of each partition, because {name}={text} counts bytes")
     if problems:
-        doubt("; ".join(problems))
+        doubt(join_sentences(problems))
 
 
 def _is_in_larger_unit(number: int) -> bool:

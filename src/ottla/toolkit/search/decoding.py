@@ -85,7 +85,7 @@ def decoder_for(topic: str, registry: RegistryClient | None, *, is_bounded: bool
 
 def may_name_schema(data: bytes | None, headers: Headers, *, is_key: bool) -> bool:
     """Return whether a key or value looks as if a registry's serializer wrote it."""
-    return _schema_id(data, headers, is_key) is not None
+    return schema_id_of(data, headers, is_key) is not None
 
 
 async def has_value_schema(registry: RegistryClient, topic: str, seconds: float) -> bool:
@@ -101,7 +101,7 @@ def lacks_schema(record: Record) -> bool:
     return record.value is not None and not may_name_schema(record.value, record.headers, is_key=False)
 
 
-def _schema_id(data: bytes | None, headers: Headers, is_key: bool) -> int | str | None:
+def schema_id_of(data: bytes | None, headers: Headers, is_key: bool) -> int | str | None:
     """Return the id or GUID, or "" if the header that holds it is malformed."""
     try:
         named = None if data is None else named_schema(data, headers, is_key)
@@ -118,7 +118,7 @@ class _RegistryDecoder(Decoder):
         self._failed = 0
 
     async def _part(self, data: bytes | None, headers: Headers, is_key: bool) -> Part:
-        if data is None or (schema_id := _schema_id(data, headers, is_key)) is None:
+        if data is None or (schema_id := schema_id_of(data, headers, is_key)) is None:
             return await super()._part(data, headers, is_key)
         if len(data) > MAX_DECODED_BYTES:
             return Part(data, None, schema_id, f"it is larger than {MAX_DECODED_BYTES >> 20} MiB; use ottla consume")

@@ -105,9 +105,8 @@ def _as_cell(data: bytes | None) -> str:
 
 async def download(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
-    search = replace(
-        selection.search_of(visit), isolation=IsolationLevel.READ_COMMITTED
-    )  # a file has no "aborted" mark
+    search = await selection.whole_search_of(visit, topic)
+    search = replace(search, isolation=IsolationLevel.READ_COMMITTED)  # a file has no "aborted" mark
     unexamined = Unexamined()
     output = _output(visit, search, unexamined)
     partitions = selection.chosen_partitions(visit, topic)

@@ -1,34 +1,36 @@
 """Groups of all types: lag, members, offset resets and deletion."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from typing import Final
 
 from starlette.responses import Response
 
+from ottla.acls import Operation
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
-from ottla.client.admin.lag import measure_whole_topics
 from ottla.common.inputs.times import InvalidTime
-from ottla.common.inputs.wording import count_text, some
+from ottla.common.inputs.wording import count_text
 from ottla.common.protocol.primitives import EncodeError
 from ottla.errors import GroupIdNotFound, InvalidTopicException, TopicAuthorizationFailed, UnknownTopicOrPartition
 from ottla.model import TopicPartition
+from ottla.server.console.formats import sentence
 from ottla.server.console.forms import Form, FormField, run_form
 from ottla.server.console.problems import Rejected, explain
 from ottla.server.console.queries.lag import list_groups, time_lags
 from ottla.server.console.queries.partitions import all_topics
 from ottla.server.console.tables import paginate, search
 from ottla.server.console.visit import INT64_MAX, Visit, parse_integer, url
-from ottla.toolkit.manage.impact import impact_of_deleting, impact_of_forgetting
+from ottla.toolkit.manage.impact import Impact, impact_of_deleting, impact_of_forgetting
 from ottla.toolkit.manage.lag_causes import CauseKind, find_causes
 from ottla.toolkit.manage.offset_reset import (
-    GroupMoved,
     GroupPositions,
+    PlanOutdated,
     ResetPlan,
     ResetRefused,
     apply_reset,
     plan_reset,
 )
+from ottla.toolkit.manage.permissions import topic_denials
 from ottla.toolkit.manage.positions import RESET, parse_position
 from ottla.toolkit.manage.unread import NOT_STARTED, UNKNOWN_TYPE, may_be_markers, measure_in_detail, measure_topics_of
 
@@ -42,11 +44,19 @@ _INVALID_INPUT: Final = (
     EncodeError,
 )
 """The errors of a reset that the visitor can correct in its form."""
+_DESTINATIONS: Final = {
+    "start": "to the start",
+    "end": "to the end",
+    "offset": "to offset {}",
+    "time": "to the time {}",
+    "back": "back by {}",
+    "forward": "forward by {}",
+}
 
 
 async def index(visit: Visit) -> Response:
     await all_topics(visit.admin)
-    groups = search(visit, await list_groups(visit.admin), lambda group: group.name)
+    groups = search(visit, await list_groups(visit.admin, visit.now_ms), lambda group: group.name)
     return visit.render("groups.html", table=paginate(visit, groups, "name", "type", "state", "lag"))
 
 
@@ -54,6 +64,8 @@ async def _describe(visit: Visit) -> GroupDescription:
     """Describe the group. A required group that has never run gets an empty description, so that it has pages too."""
     name = visit.text("id")
     await visit.admin.cluster.refresh()  # topics may have grown
+    if not visit.is_refresh:
+        await visit.offers.ask_about_group(name)
     try:
         return only(await visit.admin.groups.describe([name]))
     except GroupIdNotFound:
@@ -83,6 +95,7 @@ async def offsets(visit: Visit) -> Response:
     causes = await find_causes(visit.admin, group, rows, visit.health, visit.now_ms)
     rows = sorted(({row.partition: row for row in rows} | progress.awaited).values())
     table = paginate(visit, rows, "partition", "lag")
+    await visit.offers.ask_about_topics({row.partition.topic for row in table.rows})
     return visit.render(
         "offsets.html",
         group=group,
@@ -106,15 +119,15 @@ async def members(visit: Visit) -> Response:
 
 
 async def reset(visit: Visit) -> Response:
-    """Preview a reset, then commit exactly the previewed offsets. If the group has moved, show a new preview."""
+    """Preview a reset, then commit exactly the previewed offsets. If they are out of date, show a new preview."""
     group = await _describe(visit)
     is_share = bool(visit.text("share"))
     plan = problem = None
     if visit.is_post:
         try:
             return await _apply(visit, is_share=is_share)
-        except GroupMoved:
-            problem = explain(Rejected("The group has moved since the preview. Check this new one.", 409))
+        except PlanOutdated as error:
+            problem = explain(Rejected(f"{sentence(str(error))} Check this new preview.", 409))
     try:
         plan = await _preview(visit, is_share=is_share)
     except _INVALID_INPUT as error:
@@ -130,8 +143,17 @@ async def reset(visit: Visit) -> Response:
         table=paginate(visit, changes),
         plan=plan,
         plan_text=plan and _format_plan(plan),
+        action=plan and _name_action(visit, plan),
         problem=problem,
     )
+
+
+def _name_action(visit: Visit, plan: ResetPlan) -> str:
+    """Say what the button does. The form above it may show other values, for example after the browser's Back."""
+    destination = _DESTINATIONS[visit.text("to")].format(visit.text("at").strip())
+    if any(change.remark for change in plan.changes):
+        destination = "to the nearest offsets"
+    return f"Move the group {destination} in {count_text(len(plan.changes), 'partition')}"
 
 
 async def _apply(visit: Visit, *, is_share: bool) -> Response:
@@ -156,7 +178,10 @@ async def _preview(visit: Visit, *, is_share: bool) -> ResetPlan | None:
     partitions = [] if partition is None else [partition]
     target = parse_position(text, RESET, visit.now_ms)
     topics = visit.text("topic").replace(",", " ").split()
-    return await plan_reset(visit.admin, visit.text("id"), target, topics, partitions, is_share=is_share)
+    plan = await plan_reset(visit.admin, visit.text("id"), target, topics, partitions, is_share=is_share)
+    if denials := await topic_denials(visit.admin, {one.row.partition.topic for one in plan.changes}, Operation.READ):
+        raise denials[min(denials)]
+    return plan
 
 
 def _format_plan(plan: ResetPlan) -> str:
@@ -181,6 +206,11 @@ async def forget(visit: Visit) -> Response:
     partitions = [row.partition for row in await visit.admin.groups.lag(group.group_id)]
     if not partitions:
         return visit.redirect(_home(visit), "The group has no offsets to delete.")
+    topics = {partition.topic for partition in partitions}
+    denials = await topic_denials(visit.admin, topics, Operation.READ)
+    if denials.keys() == topics:
+        raise denials[min(denials)]
+    partitions = [partition for partition in partitions if partition.topic not in denials]
 
     async def submit() -> Response:
         topic = visit.text("topic")
@@ -194,18 +224,15 @@ async def forget(visit: Visit) -> Response:
 
     fields = [FormField("topic", "Topic", choices=sorted({partition.topic for partition in partitions}))]
     warning = "The group loses its position in this topic."
-    note = await _describe_waiting_jobs(visit, group.group_id) if group.group_type == SHARE else ""
+    note = _as_note(visit, await impact_of_forgetting(visit.admin, group.group_id, partitions))
     return await run_form(visit, Form("Delete offsets", _home(visit), fields, group.group_id, warning, note), submit)
 
 
-async def _describe_waiting_jobs(visit: Visit, queue: str) -> str:
-    waiting: Counter[str] = Counter()
-    for row in await measure_whole_topics(visit.admin.cluster, queue, ()):
-        waiting[row.partition.topic] += row.unread or 0
-    counts = [f"up to {count_text(count, 'waiting job')} in {topic}" for topic, count in waiting.most_common() if count]
-    if not counts:
-        return ""
-    return f"The queue has {some(counts)}. This may discard the chosen topic's waiting jobs, so that they never run."
+def _as_note(visit: Visit, impact: Impact) -> str:
+    """Show the harms before the form is sent. Afterwards, they are the likely mistake that has stopped it."""
+    if not impact.harms:
+        return "To skip unread records or to discard waiting jobs, reset the group to the end instead."
+    return "" if visit.is_post else sentence(impact.text)
 
 
 async def delete(visit: Visit) -> Response:
@@ -216,9 +243,6 @@ async def delete(visit: Visit) -> Response:
         await visit.admin.groups.delete([visit.text("id")])
         return visit.redirect("/groups", f"Deleted group {visit.text('id')}.")
 
-    warning = (
-        "Its offsets are deleted permanently. Consumers that join later start at their auto.offset.reset, "
-        "or at the first record of a topic that requires the group."
-    )
-    note = f"After the deletion, {impact.text}." if impact.harms and not visit.is_post else ""
+    warning = "Its offsets are deleted permanently, so consumers that join later may skip or repeat records."
+    note = _as_note(visit, impact)
     return await run_form(visit, Form("Delete group", _home(visit), (), visit.text("id"), warning, note), submit)

@@ -25,6 +25,9 @@ async def show(visit: Visit) -> Response:
     partitions = [partition for topic in activity.topics for partition in topic.partitions]
     offline = sum(partition.leader < 0 for partition in partitions)
     with_missed = sorted((group for group in activity.groups if group.missed), key=lambda group: -group.missed)
+    stuck = [group for group in activity.groups if group.is_stuck]
+    topics = activity.busiest_topics()[:TOP_ROWS]
+    await visit.offers.ask_about_topics([topic.name for topic in topics])
     return visit.render(
         "overview.html",
         activity=activity,
@@ -37,13 +40,14 @@ async def show(visit: Visit) -> Response:
         throughput=line_chart(activity.throughput),
         lag=line_chart(activity.lag),
         rates=activity.rates or {},
-        topics=activity.busiest_topics()[:TOP_ROWS],
+        topics=topics,
         groups=sorted(activity.groups, key=partial(_urgency, visit), reverse=True)[:TOP_ROWS],
         with_missed=with_missed,
-        looks_well=not offline and not with_missed,
+        stuck=stuck,
+        looks_well=not (offline or with_missed or stuck),
     )
 
 
 def _urgency(visit: Visit, group: GroupRow) -> tuple[bool, int, int]:
-    """A group that is blocked or has missed records comes first, because its lag can be small or 0."""
-    return bool(visit.health.blockages(group.name)), group.missed, group.lag or 0
+    """A group that is blocked, is stuck or has missed records comes first, because its lag can be small or 0."""
+    return bool(visit.health.blockages(group.name)) or group.is_stuck, group.missed, group.lag or 0

@@ -91,7 +91,7 @@ async def produce(visit: Visit) -> Response:
         FormField("headers", "Headers", "textarea", hint="One NAME=VALUE per line."),
         PARTITION._replace(hint=_OTHER_PARTITIONER) if sample.has_other_partitioner else PARTITION,
     ]
-    note = schemas["value"].doubt or await _wrapper_note(sample)
+    note = schemas["value"].doubt or schemas["key"].doubt or await _wrapper_note(sample)
     form = Form("Produce record", url(f"/topics/{topic.name}"), fields, topic.name, note=note)
     return await run_form(visit, form, submit)
 
@@ -132,14 +132,17 @@ async def _schemas_for(visit: Visit, topic: TopicInfo, part: str, sample: Record
     if (registry := selection.registry_of(visit)) is None:
         doubt = "This topic's records seem to have a schema, but the console has no registry."
         return _Schemas(doubt="" if sample is None else doubt)
-    stored = None
+    latest = stored = None
+    doubt = ""
     try:
         latest = await subject_schema(registry, topic.name, part)
         with suppress(InvalidValue):
             stored = sample and await stored_schema(registry, getattr(sample, part), sample.headers, part)
     except (RegistryError, InvalidSchema) as error:
-        return _Schemas(doubt=f"This topic may have a schema, but it cannot be loaded: {error}", is_unknown=True)
-    schemas = _Schemas(stored_message=stored.message if stored else None)
+        if latest is None:
+            return _Schemas(doubt=f"This topic may have a schema, but it cannot be loaded: {error}", is_unknown=True)
+        doubt = f"The {part} of this topic's latest record has another schema, which cannot be loaded: {error}"
+    schemas = _Schemas(doubt=doubt, stored_message=stored.message if stored else None)
     messages = latest.parsed.message_names() if latest else []
     lacks_message = bool(messages) and schemas.stored_message not in (None, *messages)
     # A schema's id is part of a key's bytes, so with a newer id the same key would replace or delete nothing.

@@ -11,7 +11,8 @@ from typing import Final
 from starlette.responses import Response
 
 from ottla.client.network.metadata import TopicInfo
-from ottla.client.worker.letters.letter_format import is_letter, letter_id
+from ottla.client.worker.replay_letters import Stored
+from ottla.client.worker.replay_marks import is_mark
 from ottla.common.inputs.json_lines import json_lines
 from ottla.common.inputs.times import InvalidTime
 from ottla.common.records.record import Headers, Record
@@ -25,7 +26,7 @@ from ottla.server.console.pages import selection
 from ottla.server.console.pages.topics import render_topic
 from ottla.server.console.problems import Rejected, explain
 from ottla.server.console.queries.browsing import Found, RecordRow, Search, browse, write_of
-from ottla.server.console.queries.letters import find_finished, is_mark, is_receipt
+from ottla.server.console.queries.letters import Letters, is_receipt, read_letters, state_of
 from ottla.server.console.queries.outcomes import Outcome, Outcomes, Write, find_outcomes
 from ottla.server.console.queries.writing import stored_schema
 from ottla.server.console.tables import PAGE_ROWS
@@ -52,10 +53,14 @@ async def index(visit: Visit) -> Response:
     partitions: Sequence[object] = topic.partitions
     ranges: Ranges = {}
     decoder, search = selection.decoder_of(visit), Search(PAGE_ROWS)
+    letters = None
     try:
         search = selection.search_of(visit)
         if search.filter:
             search = replace(search, seconds=PROGRESS_SECONDS)
+        if visit.text("unfinished"):
+            letters = await read_letters(visit.admin, topic, is_patient=True)
+            search = replace(search, only=letters.unfinished)
         partitions = shown = selection.shown_partitions(visit, topic)
         ranges = await _unread(visit, topic, shown, search)
         found, problem = await visit.while_connected(browse(visit.admin.cluster, ranges, search, decoder)), None
@@ -71,7 +76,8 @@ async def index(visit: Visit) -> Response:
         search=search,
         outcomes=await _outcomes(visit, [row.write for row in found.rows]),
         marks_raw=await _marks_raw(visit, found.rows),
-        finished=await _finished_letters(visit, found.rows),
+        letters=letters or await _letters(visit, topic, found.rows, counts_all=not visit.is_refresh),
+        can_resend=not visit.is_refresh and await visit.offers.can_resend(topic.name),
         offered_columns=await _offered_columns(visit, found.rows, search, decoder),
         problem=problem,
         searched=count(ranges) - count(found.rest),
@@ -114,7 +120,7 @@ async def tail(visit: Visit) -> Response:
         search=search,
         outcomes=await _outcomes(visit, [*undecided, *(row.write for row in found.rows)]),
         marks_raw=await _marks_raw(visit, found.rows),
-        finished=await _finished_letters(visit, found.rows),
+        letters=await _letters(visit, topic, found.rows, counts_all=False),
         undecided=undecided,
         skipped=expired + count(found.rest),
         has_gap=has_gap,
@@ -131,11 +137,12 @@ async def _marks_raw(visit: Visit, rows: Sequence[RecordRow]) -> bool:
     return is_mixed or await selection.has_schema(visit, visit.text("topic"))
 
 
-async def _finished_letters(visit: Visit, rows: Sequence[RecordRow]) -> set[tuple[int, int]]:
-    """Return the partition and offset of each dead letter that has a receipt."""
-    topic = visit.text("topic")
-    letters = {(TopicPartition(topic, row.partition), row.offset): row.letter_id for row in rows if row.letter_id}
-    return {(partition.partition, offset) for partition, offset in await find_finished(visit.admin, letters)}
+async def _letters(visit: Visit, topic: TopicInfo, rows: Sequence[RecordRow], *, counts_all: bool) -> Letters | None:
+    """Return the states of the letters, or None unless the rows show that this is a dead-letter topic."""
+    shown = [Stored(row.partition, row.offset, row.timestamp_ms) for row in rows if row.is_letter]
+    if shown or (counts_all and any(row.is_receipt or row.is_mark for row in rows)):
+        return await read_letters(visit.admin, topic, shown, counts_all=counts_all)
+    return None
 
 
 async def _offered_columns(visit: Visit, rows: Sequence[RecordRow], search: Search, decoder: Decoder) -> list[str]:
@@ -177,7 +184,6 @@ async def show(visit: Visit) -> Response:
     view = visit.text("view", "auto")
     parts = dict(zip(("key", "value"), await selection.decoder_of(visit).decode(record), strict=True))
     outcomes = await _outcomes(visit, [write_of(run, record)])
-    letters = {(partition, record.offset): letter_id(record)} if is_letter(record) else {}
     return await render_topic(
         visit,
         topic,
@@ -188,7 +194,8 @@ async def show(visit: Visit) -> Response:
         failure=failure_of(record),
         is_receipt=is_receipt(record),
         is_mark=is_mark(record),
-        is_finished=bool(await find_finished(visit.admin, letters)),
+        state=await state_of(visit.admin, topic, partition.partition, record),
+        can_resend=await visit.offers.can_resend(topic.name),
         line=_line_to_copy(partition, record),
         view=view,
         views=VIEWS,

@@ -1,32 +1,41 @@
 """Resend one record, edited or not, or all matches of a search."""
 
+import asyncio
 from functools import partial
 from typing import Final
 
 from starlette.responses import Response
 
 from ottla.client.network.metadata import TopicInfo
-from ottla.common.inputs.doubts import doubt
-from ottla.common.records.record import Headers
+from ottla.client.registry.errors import RegistryError
+from ottla.client.worker.replay_marks import is_mark
+from ottla.common.inputs.wording import count_text
+from ottla.common.records.record import Headers, Record
 from ottla.model import IsolationLevel
 from ottla.server.console.editing import Editor, HeaderEditor, editor_for
-from ottla.server.console.forms import Form, FormField, InvalidFields, encode_fields, run_form
+from ottla.server.console.forms import ANYWAY, Form, FormField, InvalidFields, encode_fields, run_form
 from ottla.server.console.pages import produce, selection
 from ottla.server.console.pages.topics import check_not_mirror
 from ottla.server.console.problems import EXPECTED, explain
 from ottla.server.console.queries.browsing import write_of
-from ottla.server.console.queries.letters import replay_warning
+from ottla.server.console.queries.letters import LetterState, is_receipt, state_of
 from ottla.server.console.queries.outcomes import Outcome, Outcomes, find_outcomes
-from ottla.server.console.queries.writing import stored_schema
+from ottla.server.console.queries.writing import UsedSchemas, stored_schema
 from ottla.server.console.resending import Phase, ResendPlan
 from ottla.server.console.visit import Visit, url
+from ottla.toolkit.manage.impact import Impact
 from ottla.toolkit.manage.rules import check_not_internal
-from ottla.toolkit.search.decoding import may_name_schema
 from ottla.toolkit.search.fetching import committed_ranges
 from ottla.toolkit.search.parts import Part
 
 PATIENCE_SECONDS: Final = 1.0
 """How long a request waits for a job, so that a short one needs no page of progress."""
+REGISTRY_SECONDS: Final = 10.0
+_LETTER_WARNINGS: Final[dict[LetterState | None, str]] = {
+    LetterState.FINISHED: "A copy would be handled again, because a replay or a worker has finished this dead letter.",
+    LetterState.REPLACED: "The job may run twice, because a later dead letter has replaced this provisional one.",
+    LetterState.UNKNOWN: "A replay may have finished this dead letter already, because not all receipts could be read.",
+}
 
 
 async def one(visit: Visit) -> Response:
@@ -49,9 +58,9 @@ async def one(visit: Visit) -> Response:
             | {"headers": partial(header_editor.result, visit.text("headers", header_editor.text))},
         )
         value, headers = None if visit.text("tombstone") else edited["value"], edited["headers"]
-        is_raw = value is not None and not may_name_schema(value, headers, is_key=False)
-        if is_raw and await selection.has_schema(visit, target.name):
-            doubt(f"{target.name} has a schema and this value has none, so its consumers may fail on it")
+        schemas = UsedSchemas()
+        schemas.add(edited["key"], value, headers)
+        (await _impact_on_readers(visit, target.name, schemas)).check()
         # The record's producer may hash keys in another way than ours, as librdkafka does.
         stays = target.name == source.name and edited["key"] == record.key
         return await produce.send(
@@ -73,9 +82,35 @@ async def one(visit: Visit) -> Response:
     fields.append(produce.PARTITION._replace(hint=hint))
     subject = f"{source.name}, partition {run.partition.partition}, offset {record.offset}"
     back = url(visit.path.removesuffix("/resend"))
-    replayed = "" if visit.is_post else await replay_warning(visit.admin, run.partition, record)
+    replayed = "" if visit.is_post else await _replay_warning(visit, source, run.partition.partition, record)
     note = f"{_uncommitted(outcomes)} {replayed}".strip()
     return await run_form(visit, Form("Resend record", back, fields, subject, note=note), submit)
+
+
+async def _impact_on_readers(visit: Visit, target: str, schemas: UsedSchemas) -> Impact:
+    """Find the keys and values that do not fit the target's subjects."""
+    if (registry := selection.registry_of(visit)) is None:
+        return Impact()
+    try:
+        async with asyncio.timeout(REGISTRY_SECONDS):
+            misfits = {part: await schemas.count_misfits(registry, target, part) for part in ("key", "value")}
+    except (RegistryError, TimeoutError) as error:
+        reason = str(error) or "the registry does not answer"
+        return Impact([f"the consumers of {target} may fail, because its schemas could not be checked: {reason}"])
+    harms = []
+    for part, count in misfits.items():
+        if count:
+            misfit = f"{count_text(count, part)} whose schema is missing or is no version of {target}-{part}"
+            harms.append(f"the consumers of {target} may fail on {misfit}")
+    return Impact(harms)
+
+
+async def _replay_warning(visit: Visit, source: TopicInfo, partition: int, record: Record) -> str:
+    if is_receipt(record):
+        return "This record is the receipt of a replay, and holds no data for a consumer."
+    if is_mark(record):
+        return "This record marks the progress of a replay, and holds no data for a consumer."
+    return _LETTER_WARNINGS.get(await state_of(visit.admin, source, partition, record, is_patient=True), "")
 
 
 async def _editor(visit: Visit, name: str, part: Part, headers: Headers) -> Editor:
@@ -106,7 +141,8 @@ async def _target(visit: Visit) -> TopicInfo:
 
 async def matches(visit: Visit) -> Response:
     source = await visit.admin.describe_topic(visit.text("topic"))
-    search, partitions = selection.search_of(visit), selection.chosen_partitions(visit, source)
+    selection.search_of(visit)  # an invalid search gets no form
+    partitions = selection.chosen_partitions(visit, source)
     description = _describe(visit, source)
 
     async def submit() -> Response:
@@ -118,6 +154,7 @@ async def matches(visit: Visit) -> Response:
         logs, warnings = await committed_ranges(visit.admin, partitions)
         selected = await selection.selected_ranges(visit, partitions, IsolationLevel.READ_COMMITTED)
         ranges = {key: range(selected[key].start, log.stop) for key, log in logs.items()}  # the ends that were checked
+        search = await selection.whole_search_of(visit, source)
         plan = ResendPlan(source, ranges, search, description, target.name, keeps_partitions, tuple(warnings))
         job = visit.session.resends.start(plan, selection.decoder_of(visit))
         await job.wait(PATIENCE_SECONDS)
@@ -137,7 +174,7 @@ async def matches(visit: Visit) -> Response:
 
 
 def _describe(visit: Visit, source: TopicInfo) -> str:
-    words = [f"The committed records of {source.name}"]
+    words = [f"The {'unfinished dead letters' if visit.text('unfinished') else 'committed records'} of {source.name}"]
     if visit.text("partition").strip():
         words.append(f"in partition {visit.text('partition')}")
     if visit.text("from") in ("offset", "time"):
@@ -151,14 +188,17 @@ def _describe(visit: Visit, source: TopicInfo) -> str:
 
 async def progress(visit: Visit) -> Response:
     job = visit.session.resends.find(visit.text("id"))
-    if visit.is_post:
-        if visit.form.get("action") == "send":
+    impact = await _impact_on_readers(visit, job.plan.target, job.schemas) if job.phase is Phase.READY else Impact()
+    wants_to_send = visit.form.get("action") == "send"
+    is_unconfirmed = wants_to_send and bool(impact.harms) and not visit.form.get(ANYWAY.name)
+    if visit.is_post and not is_unconfirmed:
+        if wants_to_send:
             job.send()
         else:
             job.stop()
         await job.wait(PATIENCE_SECONDS)
         return visit.redirect(url("/resends", id=job.id))
-    has_raw = job.phase is Phase.READY and job.without_schema > 0
-    lacks_schema = has_raw and await selection.has_schema(visit, job.plan.target)
     outcomes = {row.write: Outcome.COMMITTED for row in job.rows}
-    return visit.render("resend.html", job=job, lacks_schema=lacks_schema, outcomes=outcomes)
+    marks_raw = bool(impact.harms) and await selection.has_schema(visit, job.plan.target)
+    status = 400 if is_unconfirmed else 200
+    return visit.render("resend.html", status, job=job, doubt=impact.text, marks_raw=marks_raw, outcomes=outcomes)

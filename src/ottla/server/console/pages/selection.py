@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -13,6 +14,7 @@ from ottla.errors import OffsetOutOfRange
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.server.console.problems import Rejected
 from ottla.server.console.queries.browsing import Search
+from ottla.server.console.queries.letters import read_letters
 from ottla.server.console.queries.partitions import Offsets
 from ottla.server.console.tables import PAGE_ROWS
 from ottla.server.console.visit import INT64_MAX, Visit, parse_integer
@@ -38,6 +40,17 @@ def search_of(visit: Visit) -> Search:
         isolation=isolation_of(visit),
         columns=parse_columns(visit.text("columns")),
     )
+
+
+async def whole_search_of(visit: Visit, topic: TopicInfo) -> Search:
+    """Like `search_of`, for an export or a resend. Those must not guess which letters are unfinished."""
+    search = search_of(visit)
+    if not visit.text("unfinished"):
+        return search
+    letters = await read_letters(visit.admin, topic, is_patient=True)
+    if not letters.is_complete:
+        raise Rejected("The console could not read enough of the topic to know which letters are unfinished.", 409)
+    return replace(search, only=letters.unfinished)
 
 
 def is_newest_first(visit: Visit) -> bool:

@@ -74,6 +74,7 @@ async def index(visit: Visit) -> Response:
     await _add_sizes(visit.admin, rows if needs_all else current_page().rows)
     table = current_page()
     await _add_settings(visit.admin, table.rows)
+    await visit.offers.ask_about_topics([row.name for row in table.rows])
     return visit.render("topics.html", table=table)
 
 
@@ -101,6 +102,7 @@ async def _add_settings(admin: Admin, rows: Sequence[TopicRow]) -> None:
 async def render_topic(visit: Visit, topic: TopicInfo, template: str, status: int = 200, **values: object) -> Response:
     """Render one of a topic's tabs. A page that refreshes itself keeps its heading."""
     found = {} if visit.is_refresh else await topic_settings(visit.admin, [topic.name], TRIM_SETTINGS)
+    await visit.offers.ask_about_topics([topic.name])
     entries = found.get(topic.name, {})
     can_empty = trim_refusal_by(entries, topic) is None
     return visit.render(template, status, topic=topic, mirror_source=source_in(entries), can_empty=can_empty, **values)
@@ -123,7 +125,7 @@ async def partitions(visit: Visit) -> Response:
 async def consumers(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
     try:
-        groups = await list_groups(visit.admin, topic.name)
+        groups = await list_groups(visit.admin, visit.now_ms, topic.name)
     except UnsupportedVersion as error:
         return await render_topic(visit, topic, "consumers.html", unsupported=error)
     required = await measure_required(visit.admin, topic, await required_groups(visit.admin, topic.name))

@@ -45,7 +45,7 @@ class Activity:
                 return
             topics = [topic for topic in await all_topics(self._admin) if not topic.is_internal]
             try:
-                groups, self.lists_groups = await list_groups(self._admin), True
+                groups, self.lists_groups = await list_groups(self._admin, self._clock.wall_ms()), True
             except UnsupportedVersion:
                 groups, self.lists_groups = [], False
             ends = await offsets_at(self._admin, partitions_of(topics), LATEST_TIMESTAMP)

@@ -16,19 +16,20 @@ import asyncio
 import math
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Container, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ottla.client.network.cluster import Cluster
-from ottla.client.worker.letters.letter_format import is_letter, letter_id
+from ottla.client.worker.letters.letter_format import is_letter
+from ottla.client.worker.replay_marks import is_mark
 from ottla.common.records.record import Record
 from ottla.errors import RequestTimedOut
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.server.console.dead_letters import Failure, failure_of
 from ottla.server.console.formats import PREVIEW_BYTES, ShownContent, preview_cell, preview_part
-from ottla.server.console.queries.letters import is_mark, is_receipt
+from ottla.server.console.queries.letters import is_receipt
 from ottla.server.console.queries.outcomes import Write
 from ottla.toolkit.search.decoding import Decoder, lacks_schema
 from ottla.toolkit.search.errors import Unexaminable
@@ -65,13 +66,18 @@ class Search:
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
     seconds: float = 3.0
     columns: Sequence[FieldPath] = ()
+    only: Container[tuple[int, int]] | None = None
+    """If set, the partitions and offsets of the only records that can match."""
+
+    def leaves_out(self, run: RecordRun, record: Record) -> bool:
+        return self.only is not None and (run.partition.partition, record.offset) not in self.only
 
 
 class RecordRow(NamedTuple):
     """A record in a table. `size` is that of the stored key and value; `write` is set in a transaction.
 
     `cells` are the chosen columns, and `is_raw` means that there is a value that names no schema.
-    `failure` is set for a dead letter, and `letter_id` for one that a receipt can finish.
+    `failure` is set for a dead letter, and `is_letter` for one that a receipt can finish.
     """
 
     timestamp_ms: int
@@ -84,7 +90,7 @@ class RecordRow(NamedTuple):
     cells: Sequence[ShownContent]
     is_raw: bool
     failure: Failure | None
-    letter_id: bytes | None
+    is_letter: bool
     is_receipt: bool
     is_mark: bool
 
@@ -102,7 +108,7 @@ def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[Fie
         [_cell(column, fields) for column in columns],
         lacks_schema(record),
         failure_of(record),
-        letter_id(record) if is_letter(record) else None,
+        is_letter(record),
         is_receipt(record),
         is_mark(record),
     )
@@ -227,6 +233,8 @@ class _PartitionScan:
                 offset = record.offset
                 window = range(offset + 1, window.stop) if search.is_newest_first else range(window.start, offset)
                 break
+            if search.leaves_out(run, record):
+                continue
             fields = Fields(*await decoder.decode(record), record.headers)
             try:
                 if await search.filter.examine(fields):
@@ -329,6 +337,9 @@ async def examine_all(
     pacer = _Pacer()
     async for run in read_ranges(cluster, ranges, search.isolation):
         for record in run.records:
+            if search.leaves_out(run, record):
+                yield run, record, None
+                continue
             fields = Fields(*await decoder.decode(record), record.headers)
             try:
                 is_match = await search.filter.examine(fields)

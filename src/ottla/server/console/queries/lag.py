@@ -10,6 +10,7 @@ from ottla.client.admin.groups import PartitionLag
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.toolkit.manage.lag_causes import Cause, find_held_groups
 from ottla.toolkit.manage.unread import certainly_missed, measure_all_groups, measure_progress
 from ottla.toolkit.search.fetching import Ranges, read_ranges
 
@@ -31,9 +32,15 @@ class GroupRow(NamedTuple):
     missed: int
     deleted_before_start: int
     """If this is not 0, `missed` may be too low."""
+    causes: list[Cause]
+    """The open transactions that the group has not passed."""
+
+    @property
+    def is_stuck(self) -> bool:
+        return any(cause.is_stuck for cause in self.causes)
 
 
-async def list_groups(admin: Admin, topic: str | None = None) -> list[GroupRow]:
+async def list_groups(admin: Admin, now_ms: int, topic: str | None = None) -> list[GroupRow]:
     """Return the visible groups and then the required ones that never ran, or only the groups that read `topic`."""
     if topic is None:
         measured = await measure_all_groups(admin)
@@ -41,6 +48,7 @@ async def list_groups(admin: Admin, topic: str | None = None) -> list[GroupRow]:
         groups = await admin.groups.list_lags(topic=topic)
         by_name = await measure_progress(admin, groups, topic)
         measured = [(group, by_name[group.group_id]) for group in groups]
+    held = await find_held_groups(admin, measured, now_ms, topic)
     return [
         GroupRow(
             one.group_id,
@@ -52,6 +60,7 @@ async def list_groups(admin: Admin, topic: str | None = None) -> list[GroupRow]:
             progress.uncounted,
             certainly_missed(progress.missed),
             progress.deleted_before_start,
+            held[one.group_id],
         )
         for one, progress in measured
     ]

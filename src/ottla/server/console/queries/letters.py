@@ -1,109 +1,117 @@
-"""Finds the records of a dead-letter topic that need no resending: receipts, and the letters that they finish.
+"""Finds out which dead letters are unfinished, by the rule of the replay (`client/worker/replay_letters.py`).
 
-A replay stores a receipt in each partition that has the letter, and a queue's worker in the partition of its
-provisional letter. So only the rest of a letter's partition matters.
+A count needs the whole topic, which may be more than a page has time for. So the records that were stored after the
+page's own letters are read first, since only those can finish them. What has not been found out is called unknown.
 """
 
 import asyncio
-from collections import Counter
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Sequence
 from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Final
 
 from ottla.client.admin.admin import Admin
-from ottla.client.worker.letters.letter_format import REPLAYED, is_letter, letter_id
-from ottla.client.worker.replay_marks import NO_LETTER
+from ottla.client.network.metadata import TopicInfo
+from ottla.client.worker.letters.letter_format import REPLAYED, is_letter
+from ottla.client.worker.replay_letters import LetterIndex, Place, Stored
+from ottla.client.worker.replay_marks import is_mark
 from ottla.common.records.record import Record
 from ottla.errors import KafkaError
-from ottla.model import IsolationLevel, TopicPartition
-from ottla.toolkit.search.fetching import Ranges, committed_ranges, log_ranges, read_ranges
+from ottla.model import IsolationLevel
+from ottla.toolkit.manage.sizes import partitions_of
+from ottla.toolkit.search.fetching import Ranges, committed_ranges, list_offsets, read_ranges
 
-SEARCH_SECONDS: Final = 5.0
-"""How long a page looks for one letter's receipt."""
-LABEL_SECONDS: Final = 2.0
-"""How long a page looks for the receipts of the letters that it shows."""
-_UNKNOWN: Final = "A replay may have finished this dead letter already; not all receipts could be read."
-
-type Place = tuple[TopicPartition, int]
+PAGE_SECONDS: Final = 3.0
+"""How long a page reads for its labels and its count."""
+SEARCH_SECONDS: Final = 15.0
+"""How long it reads if the visitor has asked for the unfinished letters, or is about to resend letters."""
 
 
-class Replayed:
-    """Counts the `receipts` and the finished `letters` among the matches of a search."""
-
-    def __init__(self) -> None:
-        self.letters = self.receipts = 0
-        self._unfinished: Counter[int] = Counter()
-        """The matching letters without a receipt so far, by a hash of partition and id, which saves memory."""
-
-    def add(self, partition: TopicPartition, record: Record, *, is_match: bool) -> None:
-        """Take a partition's next record. A receipt finishes its letters even if it is no match itself."""
-        if (finished := _finished_by(record)) is not None:
-            self.receipts += is_match and finished != NO_LETTER
-            self.letters += self._unfinished.pop(hash((partition, finished)), 0)
-        elif is_match and is_letter(record):
-            self._unfinished[hash((partition, letter_id(record)))] += 1
+class LetterState(StrEnum):
+    UNFINISHED = "unfinished"
+    FINISHED = "finished"
+    REPLACED = "replaced"
+    UNKNOWN = "unknown"
 
 
-async def replay_warning(admin: Admin, partition: TopicPartition, record: Record) -> str:
-    """Return a warning if one record is a receipt or may be a finished letter, and otherwise an empty string."""
-    if is_receipt(record):
-        return "This record is the receipt of a replay, and holds no data for a consumer."
-    if is_mark(record):
-        return "This record marks the progress of a replay, and holds no data for a consumer."
+@dataclass
+class Letters:
+    """What has been read of a dead-letter topic. A letter of an aborted transaction is not among it."""
+
+    done: dict[Place, LetterState] = field(default_factory=dict)
+    """The copies that are finished or replaced. That is certain, however little has been read."""
+    due: set[Place] = field(default_factory=set)
+    unfinished: set[Place] = field(default_factory=set)
+    """One due copy of each letter, since a replay runs only one."""
+    knows_shown: bool = False
+    is_complete: bool = False
+
+    def state_at(self, partition: int, offset: int) -> LetterState | None:
+        """Return the state of one of the letters that are shown."""
+        if (partition, offset) in self.done:
+            return self.done[partition, offset]
+        if not self.knows_shown:
+            return LetterState.UNKNOWN
+        return LetterState.UNFINISHED if (partition, offset) in self.due else None
+
+
+async def read_letters(
+    admin: Admin, topic: TopicInfo, shown: Sequence[Stored] = (), *, counts_all: bool = True, is_patient: bool = False
+) -> Letters:
+    """Find the states of the letters that are `shown`, and then those of all others if it `counts_all`."""
+    index, letters = LetterIndex(), Letters()
+
+    async def read(ranges: Ranges) -> None:
+        async with aclosing(read_ranges(admin.cluster, ranges, IsolationLevel.READ_COMMITTED)) as runs:
+            async for run in runs:
+                for record in run.records:
+                    index.add(run.partition.partition, record)
+
+    with suppress(KafkaError, TimeoutError):
+        async with asyncio.timeout(SEARCH_SECONDS if is_patient else PAGE_SECONDS):
+            logs, open_transactions = await committed_ranges(admin, partitions_of([topic]))
+            later = await _since(admin, logs, shown) if shown else logs
+            await read(later)
+            letters.knows_shown = not open_transactions  # one of them may hide a receipt
+            if counts_all:
+                await read({key: range(log.start, later[key].start) for key, log in logs.items()})
+                letters.is_complete = not open_transactions
+
+    for letter in index.values():
+        due = []
+        for copy in letter.copies:
+            place = copy.partition, copy.offset
+            if letter.is_due(copy):
+                due.append(place)
+            else:
+                letters.done[place] = LetterState.FINISHED if letter.has_receipt_for(copy) else LetterState.REPLACED
+        letters.due.update(due)
+        letters.unfinished.update(sorted(due)[:1])
+    return letters
+
+
+async def _since(admin: Admin, logs: Ranges, shown: Sequence[Stored]) -> Ranges:
+    """Return the end of each log that has these letters and all that follows them, by offset or by time."""
+    oldest_ms = max(0, min(one.timestamp_ms for one in shown))
+    by_time = await list_offsets(admin, logs, oldest_ms, IsolationLevel.READ_COMMITTED)
+    ranges = {}
+    for key, log in logs.items():
+        starts = [by_time[key], *(one.offset for one in shown if one.partition == key.partition)]
+        ranges[key] = range(min((start for start in starts if start in log), default=log.stop), log.stop)
+    return ranges
+
+
+async def state_of(
+    admin: Admin, topic: TopicInfo, partition: int, record: Record, *, is_patient: bool = False
+) -> LetterState | None:
+    """Return the state of one record, or None if it is no letter."""
     if not is_letter(record):
-        return ""
-    try:
-        async with asyncio.timeout(SEARCH_SECONDS):
-            logs, open_transactions = await committed_ranges(admin, [partition])
-            letters = {(partition, record.offset): letter_id(record)}
-            if [place async for place in _finished_among(admin, letters, logs)]:
-                return "A replay or its worker has already finished this dead letter, so a copy would be handled again."
-            return _UNKNOWN if open_transactions else ""
-    except TimeoutError, KafkaError:
-        return _UNKNOWN
-
-
-async def find_finished(admin: Admin, letters: Mapping[Place, bytes]) -> set[Place]:
-    """Return those of the letters, given with their ids, whose receipts are found within `LABEL_SECONDS`."""
-    finished: set[Place] = set()
-    if letters:
-        with suppress(TimeoutError, KafkaError):
-            async with asyncio.timeout(LABEL_SECONDS):
-                partitions = {partition for partition, _ in letters}
-                logs = await log_ranges(admin, partitions, IsolationLevel.READ_COMMITTED)
-                async for place in _finished_among(admin, letters, logs):
-                    finished.add(place)
-    return finished
-
-
-async def _finished_among(admin: Admin, letters: Mapping[Place, bytes], logs: Ranges) -> AsyncIterator[Place]:
-    """Yield each letter that a committed receipt follows in its log."""
-    unfinished: dict[tuple[TopicPartition, bytes | None], list[int]] = {}
-    rest: dict[TopicPartition, range] = {}
-    for (partition, offset), wanted in sorted(letters.items()):
-        unfinished.setdefault((partition, wanted), []).append(offset)
-        rest.setdefault(partition, range(offset, logs[partition].stop))
-    left = len(letters)
-    async with aclosing(read_ranges(admin.cluster, rest, IsolationLevel.READ_COMMITTED)) as runs:
-        async for run in runs:
-            for record in run.records:
-                offsets = unfinished.get((run.partition, _finished_by(record)), [])
-                while offsets and offsets[0] < record.offset:
-                    left -= 1
-                    yield run.partition, offsets.pop(0)
-            if not left:
-                return
+        return None
+    shown = [Stored(partition, record.offset, record.timestamp)]
+    letters = await read_letters(admin, topic, shown, counts_all=False, is_patient=is_patient)
+    return letters.state_at(partition, record.offset)
 
 
 def is_receipt(record: Record) -> bool:
-    return _finished_by(record) not in (None, NO_LETTER)
-
-
-def is_mark(record: Record) -> bool:
-    """A replay's mark, such as "started", has the form of a receipt, but names no letter."""
-    return _finished_by(record) == NO_LETTER
-
-
-def _finished_by(record: Record) -> bytes | None:
-    """Return the id of the letter that a receipt finishes, or None for any other record."""
-    return dict(record.headers).get(REPLAYED)
+    return dict(record.headers).get(REPLAYED) is not None and not is_mark(record)

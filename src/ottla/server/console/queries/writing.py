@@ -1,6 +1,7 @@
 """The schemas with which keys and values are written."""
 
 import json
+from collections import Counter
 from dataclasses import dataclass
 
 from ottla.client.registry.client import RegistryClient, load_schema, unless_missing
@@ -8,6 +9,7 @@ from ottla.client.registry.decoder import named_schema
 from ottla.common.records.record import Headers
 from ottla.common.schemas.json_text import load_value
 from ottla.common.schemas.model import ParsedSchema
+from ottla.toolkit.search.decoding import schema_id_of
 from ottla.toolkit.search.parts import schema_format
 lazy from ottla.common.schemas.examples import example_of
 
@@ -41,6 +43,30 @@ async def subject_schema(registry: RegistryClient, topic: str, part: str) -> Cho
         return None
     label = f"{found.subject}, version {found.version} ({schema_format(found.schema.type)})"
     return ChosenSchema(found.id, label, await registry.parse(found.schema, subject=found.subject))
+
+
+class UsedSchemas:
+    """Counts the keys and the values of some records by the id or GUID of their schema, which is None for raw ones."""
+
+    def __init__(self) -> None:
+        self._counts: dict[str, Counter[int | str | None]] = {"key": Counter(), "value": Counter()}
+
+    def add(self, key: bytes | None, value: bytes | None, headers: Headers) -> None:
+        for part, data in (("key", key), ("value", value)):
+            if data is not None:
+                self._counts[part][schema_id_of(data, headers, part == "key")] += 1
+
+    async def count_misfits(self, registry: RegistryClient, topic: str, part: str) -> int:
+        """Count the keys or values that do not fit the topic's subject, if it has one. Raises `RegistryError`."""
+        left, subject = self._counts[part].copy(), f"{topic}-{part}"
+        if not left or not await unless_missing(registry.versions(subject)):
+            return 0
+        raw = left.pop(None, 0)
+        versions = await registry.versions(subject, deleted=True)  # readers can still load a soft-deleted version
+        while left and versions:
+            found = await registry.version(subject, versions.pop(), deleted=True)
+            del left[found.id], left[found.guid]
+        return raw + left.total()
 
 
 async def stored_schema(registry: RegistryClient, data: bytes, headers: Headers, part: str) -> ChosenSchema | None:

@@ -1,5 +1,5 @@
-// Keeps what was typed into a form until the next page shows whether the form has arrived. If its login had ended, the
-// same user finds the form filled in again after logging in. Nothing is sent before that user presses the button.
+// Keeps what was typed into a form until the next page shows whether the form has arrived. If it was turned away, for an
+// ended login or a missing permission, the same user finds it filled in again. Nothing is sent before that user presses the button.
 import { find } from "./pages.js";
 
 const KEY = "draft";
@@ -21,7 +21,7 @@ function store(draft) {
 export function startDrafts() {
   const draft = JSON.parse(sessionStorage.getItem(KEY));
   if (draft && find("[data-unsent]")) return store({ ...draft, isUnsent: true });
-  if (find(".logged-out")) return;
+  if (find(".logged-out") || (draft?.isUnsent && find("#problem"))) return; // the form is still out of reach
   sessionStorage.removeItem(KEY);
   if (draft?.isUnsent && draft.place === place()) {
     const restored = fields().filter((field) => field.name in draft.values);
