@@ -32,7 +32,7 @@ HARMFUL = [
     ("topics trim t --before 4 --partition 0", "up to 1 record of t that the required group 'g' has not read"),
     ("groups delete plain g", REPEATED),
     ("groups forget g", REPEATED),
-    ("configs set topic t retention.bytes=1100000", "the required group 'g' has yet to read up to 7 of them"),
+    ("configs set topic t retention.bytes=1100000", "The required group 'g' has yet to read up to 7 of them"),
 ]
 
 

@@ -87,7 +87,7 @@ def test_each_required_group_is_shown_with_its_unread_records(ottla, page, admin
     assert "required group <typo>: up to 12 unread records, no offsets yet\n" in shown
     (topic,) = json.loads(ottla("topics describe jobs --json").out)
     assert topic["required_groups"][1] == {"group": "<typo>", "unread": 12, "has_offsets": False, "error": None}
-    assert rows(page("/topics/jobs/consumers"))[:2] == [["g", "9"], ["<typo> no offsets yet", "12"]]
+    assert rows(page("/topics/jobs/consumers"))[:2] == [["g", "up to 9"], ["<typo> no offsets yet", "up to 12"]]
     assert rows(page("/topics/jobs/empty")) == [["<typo>", "up to 12"], ["g", "up to 9"]]
 
 
@@ -131,7 +131,7 @@ def test_missed_records_stand_beside_every_lag(ottla, page, admin):
     assert json.loads(ottla("groups list --lag --json").out)[0]["missed"] == 7
     assert "lag 0  missed 7\n" in ottla("groups describe g").out
     for path in ("/", "/groups", "/topics/jobs/consumers"):
-        assert "0 7 missed" in text_of(page(path).text), path
+        assert "0 up to 7 missed" in text_of(page(path).text), path
     assert "no problems" not in page("/").text
 
 
@@ -211,7 +211,7 @@ def test_lag_is_listed_without_describe_cluster(ottla, admin):
 def test_the_overview_shows_what_a_required_group_that_never_ran_has_missed(ottla, page, admin):
     admin.groups.commit("g", {JOBS: 10, TopicPartition("jobs", 1): 2})
     admin.delete_records({JOBS: 7})
-    loss = "the required group '<typo>' has missed up to 7 record(s) of jobs due to DeleteRecords"
+    loss = "the required group '<typo>' has missed 7 record(s) of jobs due to DeleteRecords"
     wait_until(lambda: loss in text_of(page("/").text), "the overview shows the loss")
     assert "no problems" not in page("/").text
     assert loss not in text_of(page("/topics").text)

@@ -27,7 +27,7 @@ async def test_deleting_ones_own_user_is_a_likely_mistake():
         root = await services.visitor(await services.console(), "root")
         assert "Deleted user ann" in (await submit(root, "/users/delete?name=ann")).text
         stopped = await submit(root, "/users/delete?name=root")
-        assert "Likely mistake: you are logged in as root" in text_of(stopped.text)
+        assert "Likely mistake: you lock yourself out" in text_of(stopped.text)
         page = text_of((await confirm(root, stopped)).text)
         assert "Deleted user root" in page and "Your login has ended" in page
 
