@@ -112,7 +112,8 @@ class DeadLetters:
             raise NotLeaderOrFollower
         if target.lease is None:  # a single broker loses no reply, so a timeout would only repeat a slow append
             current = self._broker.partition(*target.topic_partition)  # the topic may have been deleted meanwhile
-            yield from wait_for(self._broker.append(current, memoryview(bytearray(batch))))
+            ticket = yield from self._broker.append_in_steps(current, memoryview(bytearray(batch)))
+            yield from wait_for(ticket)
             return
         (result,) = yield from self._calls.produce(target.topic_partition, batch)
         if isinstance(result, KafkaError):
