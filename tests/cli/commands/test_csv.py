@@ -14,7 +14,7 @@ from ottla.toolkit.loading import input_lines
 from tests.support.process import OTTLA
 
 PLAIN = 'id,name,note\n1,Müller,"a, ""b""\nc"\n2,bob,\n'
-RECORDS = [("1", '{"id":"1","name":"Müller","note":"a, \\"b\\"\\nc"}'), ("2", '{"id":"2","name":"bob","note":""}')]
+RECORDS = [("1", '{"id":"1","name":"Müller","note":"a, \\"b\\"\\nc"}'), ("2", '{"id":"2","name":"bob","note":null}')]
 SEMICOLONS = 'id;name;note\n1;Müller;"a, ""b""\nc"\n2;bob;\n'
 
 
@@ -123,15 +123,9 @@ def test_a_second_separator_that_fits_every_row_must_be_chosen(load):
     assert load(text, "-i", "csv", "--separator", ";")[0] == (0, "", "")
 
 
-def test_the_encoding_of_one_file_does_not_garble_another_that_is_utf_8(ottla, tmp_path):
-    ottla("topics", "create", "mixed")
-    (tmp_path / "old.csv").write_text("name,n\nJosé,1\nAnn,2\n", "cp1252")
-    (tmp_path / "new.csv").write_text("name,n\nZoë,3\nBob,4\n", "utf-8")
-    command = ("produce", "mixed", *map(str, sorted(tmp_path.glob("*.csv"))), "-i", "csv", "--encoding", "cp1252")
-    result = ottla(*command, "--strict")
-    assert (result.code, "new.csv is valid UTF-8, and cp1252 turns its 'ë' into 'Ã«'" in result.err) == (1, True)
-    assert ottla("consume", "mixed", "-u", "end").out == ""
-    assert ottla(*command, "--strict", "--allow", "changed-value").code == 0
+def test_an_encoding_is_obeyed_although_the_file_is_valid_utf_8_too(load):
+    result, records = load("Zoë\n", "--encoding", "cp1252", "--strict")
+    assert (result, records) == ((0, "", ""), [(None, "ZoÃ«")])
 
 
 def test_an_encoding_that_contradicts_the_byte_order_mark_is_refused(load):

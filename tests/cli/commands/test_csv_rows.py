@@ -108,7 +108,7 @@ def test_a_row_of_units_is_shown_with_an_option_for_each_reading(load):
         "item,price\ntea,1.50 EUR\ncake,2.25 EUR\nTotal,3.75 EUR\n",
         "cents,item\n350,tea\n420,cake\n770,Total:\n",
         "item,price\ntea,$5\nrefund,($2)\nTotal,$3\n",
-        "item,price\ntea,5\ncake,no data\nTotal,5\n",
+        "region,sales,tax\nnorth,10,\nsouth,25,2\nTotal sales,35,2\n",
         "item,cents\ntea,10\ncake,20\nTotal,30\n",
         "item,share\ntea,40%\ncake,60%\nSum,100%\n",
     ],
@@ -124,12 +124,12 @@ def test_a_last_row_of_totals_is_not_sent_unless_it_is_confirmed(load, monkeypat
     assert (result.code, len(rows), result.err.count("totals")) == (0, 5, 1)
 
 
-SALES = "id,item,sold,returned\n1,tea,2,0\n2,cake,7,0\n3,pie,3,0\n"
+SALES = "id,item,sold,returned\n1,tea,2,0\n2,cake,7,1\n3,pie,3,0\n"
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 1000])
 @pytest.mark.parametrize(
-    "footer", ["4,,12,0\n", "6,Everything,12,\n,Average,4,0\n", ",Total,12,0\n\n,,,\nBy Ann,,,\nPage 1,,,\n\n"]
+    "footer", ["4,,12,1\n", "6,Everything,12,1\n,Average,4,0\n", ",Total,12,0\n\n,,,\nBy Ann,,,\nPage 1,,,\n\n"]
 )
 def test_the_advice_about_totals_leaves_out_exactly_the_footer(load, monkeypatch, footer, chunk_bytes):
     monkeypatch.setattr(input_lines, "CHUNK_BYTES", chunk_bytes)
@@ -145,6 +145,12 @@ def test_a_footer_of_several_lines_is_not_taken_for_the_table(load, footer):
     assert ("--skip-footer" in refused, re.findall(r"--skip-lines \d", refused)) == (True, [])
 
 
+def test_an_empty_cell_is_null_unless_it_is_quoted_or_in_the_key(load, ottla_broker):
+    _, rows = load('name,note\nann,\nbob,""\neve, \n', "--key-field", "name", "--key-field", "note")
+    assert [row["note"] for row in rows] == [None, "", " "]
+    assert ottla_broker.records("t")[0].key == b'{"name":"ann","note":""}'
+
+
 def test_totals_are_found_although_a_column_has_only_one_number(load):
     assert "--skip-footer 1" in load("item,sold,returned\ntea,5,\ncake,1,2\npie,9,\nNet,15,2\n")[0].err
 
@@ -156,7 +162,7 @@ def test_totals_above_a_skipped_footer_are_still_found(load):
 
 
 def test_totals_below_subtotals_get_no_advice_that_would_leave_the_subtotals_in(load):
-    result, rows = load("item,n\ntea,2\ncake,4\nnorth,6\ntea,2\ncake,1\nsouth,3\nboth,9\n")
+    result, rows = load("item,n\ntea,2\ncake,4\nnorth,6\ntea,2\ncake,1\nsouth,3\nTotal of both,9\n")
     assert (result.code, rows, "subtotals" in result.err, "--skip-footer" in result.err) == (1, [], True, False)
 
 
@@ -178,6 +184,14 @@ def test_a_footer_that_is_longer_than_the_table_is_refused(load, count):
         "id,error\n1,error\n2,ok\n3,error\n",
         "date,25%,50%\n2026-05-04,1,2\n2026-05-05,3,4\n",
         "item,count\ntea,1\ncake,2\nsoup,3\n",
+        "item,qty\ntea,1\ncake,2\nmilk,1\nrice,4\n",
+        "item,qty,boxes\ntea,1,2\ncake,2,3\nmilk,1,1\nrice,2,3\n",
+        "item,qty,boxes\ntea,1,2\ncake,4,5\nrice,5,7\n",
+        "user,scope,level\nann,read,1\nbob,all,1\n",
+        "user,scope,level\nann,read,1\neve,write,1\nbob,all,1\n",
+        "team,goals\nAjax,3\nBrest,7\nAll Stars,10\n",
+        "team,goals\nAjax,3\nBrest,7\nSummer XI,10\n",
+        "company,stations,staff\nShell,3,9\nBP,7,4\nTotal Energies,10,8\n",
         "id,count,rest\n1,1,5\n2,2,6\n3,3,\n",
         "country,2024,2025\nCZ,5,6\nDE,7,8\n",
         "country,2026-05-04\nCZ,5\nDE,7\n",

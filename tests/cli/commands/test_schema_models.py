@@ -8,7 +8,9 @@ from decimal import Decimal
 from importlib import import_module
 from pathlib import Path
 
+import pyarrow as pa
 import pytest
+from pyarrow import parquet
 
 from ottla.cli.common import schema_registry
 from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer
@@ -19,7 +21,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Annotated, Literal
 from uuid import UUID, uuid4
-from pydantic import BaseModel, Field, SecretStr, field_validator
+from pydantic import BaseModel, Field, SecretStr, computed_field, field_validator
 
 print("the module is imported")
 
@@ -48,10 +50,28 @@ class Hidden(BaseModel):
 class Doubled(BaseModel):
     id: str
     size: int = 1
+    color: str = "red"
 
     @field_validator("size")
     def double(cls, size):
         return size * 2
+
+class Meter(BaseModel):
+    meter_id: UUID
+    net: Decimal
+
+    @computed_field
+    @property
+    def gross(self) -> Decimal:
+        return self.net * 2
+
+class Share(BaseModel):
+    parts: int
+
+    @computed_field
+    @property
+    def size(self) -> float:
+        return 1 / self.parts
 
 class Changed(BaseModel):
     id: int
@@ -161,6 +181,42 @@ def test_defaults_are_stored_as_the_serializer_stores_them(ottla, ottla_broker):
     )
     loaded, sent = ottla_broker.records("t")
     assert (loaded.key, loaded.value) == (sent.key, sent.value)
+
+
+METER_ID = "6F9619FF-8B86-D011-B42D-00C04FC964FF"
+
+
+@pytest.mark.parametrize("form", ["csv", "lines", "parquet"])
+def test_the_instance_is_stored_and_gives_the_key(ottla, ottla_broker, form):
+    row = {"meter_id": METER_ID, "net": "0.50"}
+    Path("csv").write_text(f"meter_id,net\n{METER_ID},0.50\n")
+    Path("lines").write_text(json.dumps(row))
+    parquet.write_table(pa.Table.from_pylist([row]), "parquet")
+    line = f"produce t {form} --input {form} --schema parcels.models:Meter --quiet --key-field"
+    assert ottla(f"{line} meter_id").code == ottla(f"{line} gross").code == 0
+    serializer = RegistrySerializer(RegistryClient(ottla_broker.registry_url), model("Meter"))
+    ottla_broker.produce("t", row, value_serializer=serializer)
+    by_id, by_gross, sent = ottla_broker.records("t")
+    assert (by_id.key.decode(), by_gross.key, by_id.value) == (METER_ID.lower(), b"1.00", sent.value)
+
+
+def test_a_key_comes_from_its_cell_if_that_is_dropped(ottla, ottla_broker):
+    line = "produce t --input csv --schema parcels.models:Depot --key-field street --drop-column street --quiet"
+    assert ottla(line, "id,street\nD1,High\n").code == 0
+    assert (ottla_broker.records("t")[0].key, depots(ottla_broker)) == (b"High", [("D1", "", None)])
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "stored"),
+    [
+        ("Hidden", "id,token\nV1,secret\n", {"id": "V1", "token": "secret"}),
+        ("Doubled", "id,size\nV1,3\n", {"id": "V1", "size": 3, "color": "red"}),
+        ("Share", "parts\n0\n", {"parts": 0}),
+    ],
+)
+def test_a_row_is_stored_as_it_is_if_its_instance_would_not_be_read_back(ottla, ottla_broker, name, text, stored):
+    assert ottla(f"produce t --input csv --schema parcels.models:{name} --quiet", text).code == 0
+    assert json.loads(ottla_broker.records("t")[0].value[5:]) == stored
 
 
 @pytest.mark.parametrize("name", ["Hidden", "Doubled"])

@@ -1,7 +1,13 @@
 """Recognize a row of totals in a CSV file.
 
-A word is no proof, since a company may be called Total, and 5 may follow 2 and 3 by chance. So all numbers of the row
-must be sums of at least three rows. With a label, one sum is enough.
+A word is no proof, since a company may be called Total, and 5 may follow 2 and 3 by chance. So the weaker a row's label
+is, the more sums the row needs:
+
+* If a cell is just a word such as `Total`, one number must be the sum of at least two rows.
+* If a cell begins with such a word, as `Total sales` does, every number must be a sum.
+* Without a label, the row needs at least two numbers, each of which is the sum of at least three rows.
+
+Below subtotals, a total is half of the sum. That counts only with a label, because small numbers often add up so.
 """
 
 import math
@@ -16,6 +22,7 @@ _LABEL: Final = re.compile(
     r"(?i)(grand |sub-?)?(all|total(s|e|es|t)?|totaal|sum(a|me|ma)?|som(a|me)?|(ins)?gesamt(summe)?|celkem|razem"
     r"|toplam|yhteensä|összesen|итого|всего|合计|总计|合計|총계|합계):?"
 )
+_START_OF_LABEL: Final = re.compile(rf"(?i)(?!all){_LABEL.pattern.removeprefix('(?i)')}\b")
 _AMOUNT: Final = re.compile(r"([-−(]?)\+?[€$£¥]?\s?(-?[.,]?\d[\d.,'\s]*?)\s?([€$£¥%]|[A-Z]{3})?\)?")
 """Such as `5 EUR`, or `($5)`, which is how accountants write -5."""
 _MAX_WORDS: Final = 50
@@ -49,8 +56,7 @@ class Totals:
 
     def add_row(self, row: Sequence[str]) -> int:
         """Return 1 for the totals of the earlier rows, 2 for totals below subtotals, and 0 for a record."""
-        has_label = any(map(_LABEL.fullmatch, map(str.strip, row)))
-        times = next((times for times in (1, 2) if self._is_total(row, times, has_label)), 0)
+        times = self._times_counted(list(map(str.strip, row)))
         self._latest.append(row)
         self._count += 1
         return times
@@ -59,13 +65,18 @@ class Totals:
         sums, cells = self._sums[index], [*(row[index] for row in self._latest), *cells]
         return {mark: sums[mark].plus(numbers) for mark, numbers in _numbers(cells, sums).items()} if sums else {}
 
-    def _is_total(self, row: Sequence[str], times: int, has_label: bool) -> bool:
-        if has_label:
-            return any(self._addends(row, times, has_label))
-        is_sum = self._count >= 3 and all(self._addends(row, times, has_label))
-        return is_sum and any(count > times for count in self._addends(row, times, has_label))  # not 5 below 0, 5, 0
+    def _times_counted(self, row: Sequence[str]) -> int:
+        has_label = any(map(_LABEL.fullmatch, row))
+        if has_label or any(map(_START_OF_LABEL.match, row)):
+            for times in (1, 2):
+                counts = list(self._addends(row, times, has_label=True))
+                if max(counts, default=0) > times and (has_label or all(counts)):
+                    return times
+            return 0
+        counts = list(self._addends(row, 1, has_label=False)) if self._count >= 3 else []
+        return int(len(counts) >= 2 and all(counts) and max(counts) >= 3)
 
-    def _addends(self, row: Sequence[str], times: int, has_label: bool) -> Iterator[int]:
+    def _addends(self, row: Sequence[str], times: int, *, has_label: bool) -> Iterator[int]:
         """For each number, yield how many add up to it, or 0. Leave out sums of zero, and the row's own number."""
         for index, cell in enumerate(row):
             sums, counts = self._sums_with(index), []

@@ -21,7 +21,7 @@ from ottla.common.schemas.wire import frame
 from ottla.toolkit.errors import Refused
 from ottla.toolkit.loading.cells import CellReader, Numbers, PointUsage
 from ottla.toolkit.loading.csv_parser import QuotedEmpty
-from ottla.toolkit.loading.json_input import load_line
+from ottla.toolkit.loading.json_input import field_at, load_line
 from ottla.toolkit.loading.local_proto import LocalMessage
 from ottla.toolkit.loading.options import Model, SchemaChoice
 from ottla.toolkit.loading.schema_sources import model_schema, read_schema
@@ -41,8 +41,8 @@ class SchemaEncoder:
     """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match.
 
     `decode` inverts `encoding`. `schema` is its type and its parsed form. `rivals` are the other messages of a
-    Protobuf schema, if the user has not chosen one. With `knows_decimals`, `shape` marks each field that a consumer
-    reads as a decimal.
+    Protobuf schema, if the user has not chosen one. With `has_model`, `encoding` stores the instance of a Pydantic
+    model, and `shape` marks each field that the model reads as a decimal.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class SchemaEncoder:
         rivals: Sequence[Shape] = (),
         *,
         is_key: bool = False,
-        knows_decimals: bool = False,
+        has_model: bool = False,
     ) -> None:
         self.encoding, self.schema = encoding, schema
         self.is_scalar = bool(shape.kinds) and Kind.STRUCTURE not in shape.kinds
@@ -63,7 +63,7 @@ class SchemaEncoder:
         self._decode = decode
         self._rivals = rivals
         self._is_key = is_key
-        self._knows_decimals = knows_decimals
+        self.has_model = has_model
         self._shape = shape
         self._decimal_mark = decimal_mark
         self._points: dict[str | None, PointUsage] = {}
@@ -114,6 +114,15 @@ class SchemaEncoder:
         """Return how a key spells a cell of this column. Without a `separator`, the text is from a JSON document."""
         numbers = _AS_JSON if separator is None else Numbers(self._decimal_mark, separator)
         return self._reader(self._field_or_whole(column), numbers).key_text(text)
+
+    def stored_fields(self, data: bytes, names: Iterable[str]) -> dict[str, Any]:
+        """Return what a model has stored in the fields that these columns or paths name, as far as it has them."""
+        document = load_line(data[len(frame(0, b"")) :].decode(), verbatim=True) if self.has_model else None
+        fields = {}
+        for name in names:
+            with suppress(ValueError):
+                fields[name] = field_at(document, self._field_or_whole(name) or name)
+        return fields
 
     def keeps_text(self, column: str) -> bool:
         """Return whether a column's cells are stored as they are spelled."""
@@ -190,8 +199,8 @@ class SchemaEncoder:
         """Return the reader for a field, or for the whole value if `name` is None."""
         shape = self._shape if name is None else self._shape.fields.get(name, _UNDECLARED)
         is_json = self.schema[0] is SchemaType.JSON and shape is not _UNDECLARED
-        has_model = self._shape.name is not None
-        return CellReader(shape, numbers, is_json=is_json, has_model=has_model, knows_decimals=self._knows_decimals)
+        has_title = self._shape.name is not None
+        return CellReader(shape, numbers, is_json=is_json, has_model=has_title, knows_decimals=self.has_model)
 
     def _check_rivals(self, names: Iterable[str]) -> None:
         """Doubt the choice of the first message, if the first record would fit another one."""
@@ -291,14 +300,12 @@ async def _load_encoder(
     rivals = [await load_shape(registry, encoding.schema, subject, f".{name}") for name in others]
     shape = await load_shape(registry, encoding.schema, subject, choice.message)
     decode = partial(_decode, encoding.schema_id, parsed)
-    knows_decimals = False
+    has_model = False
     if isinstance(source, Model) and models_of(source.value):
         encoding = replace(encoding, encode=read_back(source, getattr(parsed, "record_name", None), encoding.encode))
-        shape, knows_decimals = with_decimals(source, shape), True
+        shape, has_model = with_decimals(source, shape), True
     typed = encoding.schema.type, parsed
-    return SchemaEncoder(
-        encoding, decode, typed, shape, decimal_mark, rivals, is_key=is_key, knows_decimals=knows_decimals
-    )
+    return SchemaEncoder(encoding, decode, typed, shape, decimal_mark, rivals, is_key=is_key, has_model=has_model)
 
 
 async def _unregistered_encoding(

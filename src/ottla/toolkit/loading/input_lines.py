@@ -234,14 +234,10 @@ async def _decoded_chunks(stream: BinaryIO, source: str, encoding: str | None) -
             yield chunk
             chunk = await _read_chunk(stream)
         return
-    is_checked = codecs.lookup(encoding).name.startswith("utf-8")
-    if chunk.startswith(codecs.BOM_UTF8) and not is_checked:
+    if chunk.startswith(codecs.BOM_UTF8) and not codecs.lookup(encoding).name.startswith("utf-8"):
         raise Refused(f"{source} starts with the byte order mark of UTF-8, so it is not {encoding}; omit --encoding")
     decoder = codecs.getincrementaldecoder(encoding)()
     while chunk:
-        if not (is_checked or chunk.isascii()):
-            _doubt_if_utf8(chunk, source, encoding)
-            is_checked = True
         state = decoder.getstate()
         try:
             yield decoder.decode(chunk).encode()
@@ -251,20 +247,6 @@ async def _decoded_chunks(stream: BinaryIO, source: str, encoding: str | None) -
             raise
         chunk = await _read_chunk(stream)
     yield decoder.decode(b"", final=True).encode()
-
-
-def _doubt_if_utf8(chunk: bytes, source: str, encoding: str) -> None:
-    """An encoding with one byte for each character also accepts UTF-8, and turns `ë` into `Ã«`."""
-    try:
-        as_utf8, as_given = codecs.getincrementaldecoder("utf-8")().decode(chunk), chunk.decode(encoding, "replace")
-    except UnicodeError:
-        return
-    if len(as_given) == len(chunk) and (found := re.search(r"[^\0-\x7f]", as_utf8)):
-        garbled = found[0].encode().decode(encoding, "replace")
-        doubt(
-            f"{source} is valid UTF-8, and {encoding} turns its {found[0]!r} into {garbled!r}; omit --encoding for it",
-            name=Mistake.CHANGED_VALUE,
-        )
 
 
 async def _read_chunk(stream: BinaryIO) -> bytes:

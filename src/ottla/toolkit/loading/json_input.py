@@ -233,3 +233,14 @@ def _bytes(fields: dict[str, object], name: str) -> bytes | None:
     if value is None:
         return None
     return value.encode() if isinstance(value, str) else compact(value).encode("utf-8", "backslashreplace")
+
+
+def field_at(document: object, path: str) -> object:
+    """Return a field by its name or, failing that, by a path such as `customer.id`."""
+    fields = fields_of(document, "with --key-field, the value")
+    while path not in fields:
+        step, _, rest = path.partition(".")
+        if not (rest and isinstance(fields.get(step), dict)):
+            raise ValueError(f"there is no field {path!r} for the key; found {', '.join(list(fields)[:50]) or 'none'}")
+        fields, path = fields_of(fields[step], step), rest
+    return fields[path]

@@ -3,8 +3,8 @@
 The schema declares a `Decimal` as any string, and has none of the validators. So input can match the schema although
 the model refuses it, and would then stop every consumer. That is why each record is read back before it is sent.
 
-The model also has defaults, which `RegistrySerializer` stores in the record. They are stored here too. Otherwise SQL
-would find nulls, each consumer would run a `default_factory` for itself, and a key would differ from the application's.
+What is stored is the model's instance, as `RegistrySerializer` writes it: with its defaults and computed fields, and
+with a UUID in lower case. Otherwise SQL would find nulls, and a key would differ from the application's.
 """
 
 import json
@@ -14,8 +14,6 @@ from dataclasses import replace
 from decimal import Decimal
 from types import NoneType
 from typing import Any
-
-from pydantic import BaseModel
 
 from ottla.client.registry.pydantic_models.model_types import classes_of, models_of
 from ottla.client.registry.pydantic_models.reader import ModelReader
@@ -28,7 +26,7 @@ from ottla.toolkit.loading.options import Model
 
 
 def read_back(model: Model, title: str | None, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    """Return a function like `encode` that adds defaults, and raises `InvalidValue` if the model cannot read it."""
+    """Return a function like `encode` that stores the instance. It raises `InvalidValue` if there is none."""
     try:
         reader = ModelReader(model.value)
     except (ValueError, ImportError) as error:
@@ -48,20 +46,16 @@ def read_back(model: Model, title: str | None, encode: Callable[[Any], bytes]) -
     def checked(value: Any) -> bytes:
         payload = encode(value)
         instance = read(payload)
-        if isinstance(value, dict) and _has_defaults(instance):
-            # Some defaults, such as a secret, would not survive in a record. Those are left to the consumer's model.
-            with suppress(InvalidValue):
-                complete = encode({**json.loads(writer.as_json(instance)), **value})
-                if read(complete) == instance:
-                    return complete
+        with suppress(InvalidValue):  # a secret cannot be written, so such a record stays as it was given
+            written = writer.as_json(instance)
+            if read(written) == instance:
+                return written
+            # A validator may change its field again at each reading. The other fields can still get their defaults.
+            if isinstance(value, dict) and read(complete := encode(json.loads(written) | value)) == instance:
+                return complete
         return payload
 
     return checked
-
-
-def _has_defaults(instance: object) -> bool:
-    """Return whether some field was not in the record."""
-    return isinstance(instance, BaseModel) and not instance.model_fields_set.issuperset(type(instance).model_fields)
 
 
 def with_decimals(model: Model, shape: Shape) -> Shape:

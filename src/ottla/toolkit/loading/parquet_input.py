@@ -13,6 +13,7 @@ from typing import Any, BinaryIO, Final
 import pyarrow as pa
 from pyarrow import parquet
 
+from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.common.inputs.doubts import doubt, only_warning
 from ottla.common.inputs.mistakes import Mistake
 from ottla.common.inputs.times import IMPLAUSIBLE
@@ -163,11 +164,13 @@ class ParquetInput:
     def _records(self, batch: pa.RecordBatch, first: int) -> Iterator[InputRecord]:
         conversion, source = self._conversion, self._common.where
         kept = [name for name in self._fields if name not in self._dropped]
+        # Unless the key's columns are dropped, a model's value has the key as it is stored.
+        has_model = conversion.value_encoder is not None and conversion.value_encoder.has_model
+        is_key_dropped = any(path.partition(".")[0] in self._dropped for path in conversion.key_fields)
+        needs_wholes = conversion.key_fields and (is_key_dropped or not has_model)
         try:
             values = self._parts(self._value(batch, kept), conversion.value_encoder, is_value=True)
-            wholes = (
-                self._parts(self._value(batch, self._fields), conversion.key_encoder) if conversion.key_fields else None
-            )
+            wholes = self._parts(self._value(batch, self._fields), conversion.key_encoder) if needs_wholes else None
             keys = self._parts(batch["_key"], conversion.key_encoder) if self._is_export else [None] * len(batch)
         except (Unfit, pa.ArrowException) as error:
             raise Refused(f"{source}, rows {first} to {first + len(batch) - 1}: {error}") from None
@@ -188,6 +191,10 @@ class ParquetInput:
                 record.key, record.value = row["_raw_key"], row["_raw"]
                 yield record
                 continue
+            if row and not is_no_receipt(record):  # type: ignore[arg-type]
+                record.value = b""  # a replay's receipt has no fields, so no schema would take it
+                yield record
+                continue
             is_tombstone = row.get("_tombstone")
             with only_warning([IMPLAUSIBLE] if self._is_export else ()):  # an export holds the times that were stored
                 if wholes is not None:  # the key's columns may be dropped from the value
@@ -199,7 +206,7 @@ class ParquetInput:
                     record.value = row["_raw"]  # a bare value such as 19.90, which its column holds as 19.9
                 else:
                     record.value = b"null" if values[index] is None else values[index]
-                record = self._for_values.apply(record, decoded=["key"] if wholes is not None else ())
+                record = conversion.apply(record) if wholes is None else self._for_values.apply(record, decoded=["key"])
             yield record
 
     def _rewritten_headers(self, schema: pa.Schema) -> list[str]:

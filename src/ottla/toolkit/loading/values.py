@@ -15,7 +15,8 @@ lazy from ottla.common.schemas.json_text import Number, bounded_number, compact,
 lazy from ottla.common.schemas.wire import KEY_HEADER, VALUE_HEADER
 lazy from ottla.toolkit.loading.cells import usual_number
 lazy from ottla.toolkit.loading.csv_input import CsvRows
-lazy from ottla.toolkit.loading.json_input import DecodedRecord, fields_of, load_line
+lazy from ottla.toolkit.loading.csv_parser import QuotedEmpty
+lazy from ottla.toolkit.loading.json_input import DecodedRecord, field_at, load_line
 
 if TYPE_CHECKING:
     from ottla.toolkit.loading.encoding import Columns, SchemaEncoder
@@ -51,12 +52,15 @@ class Conversion:
     def apply(self, record: InputRecord, decoded: Container[str] = ()) -> InputRecord:
         """Convert a record whose key and value are text, except for those that are `decoded`."""
         try:
+            value, stored = record.value, {}
+            if self.value_encoder is not None and value is not None and "value" not in decoded:
+                value = _encode("value", self.value_encoder, value)
+                stored = self.value_encoder.stored_fields(value, self.key_fields) if self.key_fields else {}
             if self.key_fields:
-                record.key = self._key_of_document(record, decoded)
+                record.key = self._key_of_document(record, stored, decoded)
             elif self.key_encoder is not None and record.key is not None and "key" not in decoded:
                 record.key = _encode("key", self.key_encoder, record.key)
-            if self.value_encoder is not None and record.value is not None and "value" not in decoded:
-                record.value = _encode("value", self.value_encoder, record.value)
+            record.value = value
         except (ValueError, RecursionError, Doubt) as error:
             raise _refused(record.where, error) from None
         return self._without_schema_headers(record)
@@ -109,21 +113,36 @@ class Conversion:
         key = common.key
         if key is not None and self.key_encoder is not None:
             key = _encode("key", self.key_encoder, key)
-        keys = self._keys_of_rows(columns, rows.separator) if self.key_fields else [key] * count
         left_out = {_column(name, columns, "to drop") for name in dropped}
         kept = {name: cells for name, cells in columns.items() if name not in left_out}
         encoder = self.value_encoder
-        values = _json_objects(kept, count) if encoder is None else encoder.from_columns(kept, rows.separator)
+        if encoder is None:
+            values = _json_objects({name: _with_nulls(cells) for name, cells in kept.items()}, count)
+        else:
+            values = encoder.from_columns(kept, rows.separator)
+        keys = [key] * count
+        if self.key_fields:
+            keys = self._keys_of_rows(self._key_columns(columns, left_out, values, rows.separator), rows.separator)
         headers = _without(common.headers, self.encoded)
         return InputRun(rows.where, keys, [*values], [headers] * count, [common.partition] * count, [None] * count)
 
-    def _keys_of_rows(self, columns: Columns, separator: str) -> list[bytes | None]:
+    def _key_columns(self, columns: Columns, left_out: Set[str], values: list[bytes], separator: str) -> Columns:
+        """Return the parts of the keys. They come from the values if a model has stored those, or else from cells."""
+        encoder, chosen = self.value_encoder, {}
+        for name in self.key_fields:
+            is_stored = encoder is not None and encoder.has_model and name.casefold() not in map(str.casefold, left_out)
+            stored = [encoder.stored_fields(value, [name]) for value in values] if encoder and is_stored else [{}]
+            if all(stored):
+                parts = (self._key_part(name, None, fields) for fields in stored)
+                chosen[name] = [part if isinstance(part, str | None) else compact(part) for part in parts]
+            else:
+                chosen[name] = self._key_cells(name, list(columns[_column(name, columns, "for the key")]), separator)
+        return chosen
+
+    def _keys_of_rows(self, chosen: Columns, separator: str) -> list[bytes | None]:
         """A row whose key cells are all empty has no key."""
-        chosen = {name: columns[_column(name, columns, "for the key")] for name in self.key_fields}
         has_key = list(map(any, zip(*chosen.values(), strict=True)))
-        parts = {
-            name: self._key_cells(name, list(compress(cells, has_key)), separator) for name, cells in chosen.items()
-        }
+        parts = {name: list(compress(cells, has_key)) for name, cells in chosen.items()}
         if self.key_encoder is not None:
             encoded = self.key_encoder.from_columns(parts, separator) if any(has_key) else []
         elif len(parts) > 1:
@@ -141,13 +160,16 @@ class Conversion:
             return cells  # a key's own schema converts it
         return [cell and encoder.key_text(name, cell, separator) for cell in cells]
 
-    def _key_part(self, path: str, part: object) -> object:
-        """Like `_key_cells`, for a field of a JSON document."""
+    def _key_part(self, path: str, document: object, stored: Mapping[str, object]) -> object:
+        """Like `_key_cells`, for a field of a JSON document. What a model has `stored` has its spelling already."""
+        part = stored[path] if path in stored else field_at(document, path)
         if isinstance(part, Number) and self.encoded and math.isfinite(part):
             return Number(usual_number(exact(bounded_number(part.text))))
-        return self._key_cells(path, [part], None)[0] if isinstance(part, str) else part
+        return self._key_cells(path, [part], None)[0] if isinstance(part, str) and path not in stored else part
 
-    def _key_of_document(self, record: InputRecord, decoded: Container[str]) -> bytes | None:
+    def _key_of_document(
+        self, record: InputRecord, stored: Mapping[str, object], decoded: Container[str]
+    ) -> bytes | None:
         if record.value is None:  # a tombstone has no fields, but may have come with its key
             if record.key is None:
                 raise ValueError("a null value has no field to take the key from")
@@ -157,7 +179,7 @@ class Conversion:
         document = load_line(record.value.decode(), verbatim=True)
         names = [path.rpartition(".")[2] for path in self.key_fields]
         chosen = {
-            name if names.count(name) == 1 else path: self._key_part(path, _field(document, path))
+            name if names.count(name) == 1 else path: self._key_part(path, document, stored)
             for name, path in zip(names, self.key_fields, strict=True)
         }
         first = next(iter(chosen.values()))
@@ -175,6 +197,11 @@ class Conversion:
         if record.headers:
             record.headers = _without(record.headers, self.encoded)
         return record
+
+
+def _with_nulls(cells: Sequence[str | None]) -> Sequence[str | None]:
+    """An empty cell is null, as in an export, unless it is written as `""`."""
+    return cells if all(cells) else [cell if cell or isinstance(cell, QuotedEmpty) else None for cell in cells]
 
 
 def _json_objects(columns: Columns, count: int) -> list[bytes]:
@@ -209,14 +236,3 @@ def _column(name: str, cells: Columns, purpose: str) -> str:
     if len(matches) != 1:
         raise ValueError(f"there is no column {name!r} {purpose}; the header has {', '.join(list(cells)[:50])}")
     return matches[0]
-
-
-def _field(document: object, path: str) -> object:
-    """Return a field by its name or, failing that, by a path such as `customer.id`."""
-    fields = fields_of(document, "with --key-field, the value")
-    while path not in fields:
-        step, _, rest = path.partition(".")
-        if not (rest and isinstance(fields.get(step), dict)):
-            raise ValueError(f"there is no field {path!r} for the key; found {', '.join(list(fields)[:50]) or 'none'}")
-        fields, path = fields_of(fields[step], step), rest
-    return fields[path]
