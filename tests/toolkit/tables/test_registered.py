@@ -339,3 +339,45 @@ def test_a_declared_double_is_no_amount_even_if_types_are_inferred_on_request(
     options = ("--infer-types", "--csv", "-b", ottla_broker.address, "--registry", ottla_broker.registry_url)
     result = Ottla(capsys, monkeypatch)("sql", "select typeof(weight), typeof(price) from t", *options)
     assert result.out.splitlines()[1] == "DOUBLE,BIGINT"
+
+
+def object_of(*required, **properties):
+    return {"type": "object", "properties": properties, "required": list(required)}
+
+
+def schema_of(document):
+    return Schema(json.dumps(document), "JSON")
+
+
+def test_a_json_record_gets_the_defaults_of_the_fields_that_its_schema_lacks(register, fill, read):
+    number, flag = {"type": "integer"}, {"type": "boolean", "default": False}
+    old = object_of("kwh", kwh=number, note={"type": "string"}, parts={"type": "array", "items": object_of(n=number)})
+    fill(*map(register(schema_of(old)), [{"kwh": 1, "parts": [{"n": 1}]}, {"kwh": 2, "estimated": True}]))
+    parts = {"type": "array", "items": object_of(n=number, unit={"type": "string", "default": "kg"})}
+    new = object_of("kwh", kwh=number, note={"type": "string", "default": "none"}, parts=parts, estimated=flag)
+    fill(register(schema_of(new))({"kwh": 3}))
+    assert fields_of(read()) == [
+        {"kwh": 1, "note": None, "parts": [{"n": 1, "unit": "kg"}], "estimated": False},
+        {"kwh": 2, "note": None, "parts": None, "estimated": True},
+        {"kwh": 3, "note": None, "parts": None, "estimated": None},
+    ]
+
+
+@pytest.mark.parametrize("is_tagged", [True, False])
+def test_only_the_model_of_a_union_that_has_gained_a_field_gets_its_default(register, fill, read, is_tagged):
+    def event(name, **more):
+        if is_tagged:
+            return object_of(kind={"const": name}, **more)
+        return object_of(name, kind={"type": "string"}, **{name: {"type": "integer"}}, **more)
+
+    encode = register(schema_of({"anyOf": [event("paid"), event("sent")]}))
+    fill(encode({"kind": "paid", "paid": 1}), encode({"kind": "sent", "sent": 1}))
+    register(schema_of({"anyOf": [event("paid", currency={"default": "EUR"}), event("sent")]}))
+    assert [row["currency"] for row in fields_of(read())] == ["EUR", None]
+
+
+def test_a_recursive_schema_gives_its_defaults_too(register, fill, read):
+    fill(register(schema_of(object_of(reply={"$ref": "#"})))({"reply": {}}))
+    register(schema_of(object_of(reply={"$ref": "#"}, likes={"default": 0})))
+    (row,) = fields_of(read())
+    assert (row["likes"], row["reply"]["likes"]) == (0, 0)

@@ -13,6 +13,7 @@ from ottla.common.records.record import Headers
 from ottla.common.schemas.model import InvalidSchema, SchemaType
 from ottla.toolkit.tables.errors import Unfit
 from ottla.toolkit.tables.extra import require_extra
+from ottla.toolkit.tables.formats.json_defaults import added_defaults, with_defaults
 from ottla.toolkit.tables.formats.json_schemas import declared_type
 from ottla.toolkit.tables.formats.readers import FormatReader, PlainReader, TypedReader
 lazy from ottla.common.schemas.protobuf.indexes import read_indexes
@@ -39,6 +40,7 @@ class RegisteredReaders:
         self._json = json_reader
         self._json_schemas: list[Any] = []
         self._latest: Any = None
+        self._latest_json: Any = None
         self.latest_type = pa.null()
         found = shared_loop().run(unless_missing(registry.version(f"{topic}-{part}")))
         if found is not None and found.schema.type is SchemaType.AVRO:
@@ -46,6 +48,7 @@ class RegisteredReaders:
             self.latest_type = self._latest.learn([])
         elif found is not None and found.schema.type is SchemaType.JSON:  # so that an empty topic has columns
             self._finders[found.id] = self._load(found.id)
+            self._latest_json = next((schema.root for schema in self._json_schemas), None)
 
     def declared_type(self) -> pa.DataType:
         """Return the fields of the subject's latest JSON Schema, and of those that the records so far have named."""
@@ -75,6 +78,8 @@ class RegisteredReaders:
                 return partial(_find_message, parsed, {})
             if schema.type is SchemaType.JSON:
                 self._json_schemas.append(parsed)
+                if defaults := list(added_defaults(self._json_schemas[-1].root, self._latest_json)):
+                    return lambda payload: (self._json, with_defaults(payload, defaults))
             reader = self._avro(parsed) if schema.type is SchemaType.AVRO else self._json
         except InvalidSchema as error:
             return f"schema {schema_id} cannot be used: {error}"
