@@ -309,6 +309,15 @@ def test_a_query_writes_the_formats_of_an_export(ottla, tmp_path):
     assert (tmp_path / "o.csv").read_text() == "n,f\n3,=1\n"
 
 
+def test_a_workbook_of_a_query_has_the_types_of_an_export(ottla, ottla_broker):
+    for qty, version in [("9", "1.10"), ("NA", "1.9")]:
+        ottla_broker.produce("stock", json.dumps({"qty": qty, "version": version}))
+    assert ottla("sql", "select qty, version from stock", "--output", "query.xlsx").code == 0
+    assert ottla("export", "stock", "export.xlsx", "--column", "qty", "--column", "version").code == 0
+    for name in ("query.xlsx", "export.xlsx"):
+        assert list(openpyxl.load_workbook(name).active.values)[1:] == [(9, "1.10"), (None, "1.9")]
+
+
 def test_a_workbook_names_the_numbers_that_a_late_value_has_made_text(ottla, ottla_broker):
     with sync.Producer(ottla_broker.address) as producer:
         for rate in [*range(10), "<0.5", *range(10)]:
@@ -352,7 +361,7 @@ def test_an_export_names_a_mixed_field_and_takes_its_type(ottla, ottla_broker):
 
 
 def test_the_cells_of_a_csv_file_get_their_types_in_a_query_and_a_workbook_and_elsewhere_on_request(ottla, tmp_path):
-    (tmp_path / "trips.csv").write_text("distance,paid\n0.0,yes\n0.4,no\n,no\n")
+    (tmp_path / "trips.csv").write_text('distance,paid\n0.0,yes\n0.4,no\n"",no\n')
     assert ottla("produce", "trips", "trips.csv", "--input", "csv", "-q").code == 0
     words = ("sql", "select max(distance) d, count(distance) n from trips", "--csv", "--strict")
     assert ottla(*words, "--no-infer-types") == (0, "d,n\n0.4,3\n", "")
@@ -372,8 +381,7 @@ def test_the_user_says_how_numbers_and_times_are_written(ottla, ottla_broker):
     ottla("produce", "sales", "--input", "csv", "--key-field", "price", stdin=rows.encode())
     query = ("sql", 'select max(price) p, max("at") a from sales', "--csv")
     options = ("--decimal-mark", ",", "--time-format", "%d.%m.%Y %H:%M")
-    (warning,) = ottla(*query, "--infer-types").err.splitlines()
-    assert ("--decimal-mark ','" in warning, "--time-format '%d.%m.%Y %H:%M'" in warning) == (True, True)
+    assert ottla(*query) == (0, "p,a\n1234.50,2026-01-02T09:05:00.000000\n", "")
     for typing in ([], ["--infer-types"], ["--type", "price=decimal(9,2)", "--type", "at=timestamp"]):
         assert ottla(*query, *typing, *options) == (0, "p,a\n1234.50,2026-01-02T09:05:00.000000\n", "")
     assert "--decimal-mark and --time-format read" in ottla(*query, "--type", "price=double").err

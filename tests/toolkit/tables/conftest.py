@@ -45,19 +45,19 @@ def warned():
 
 @pytest.fixture
 def ask(tmp_path, warned):
-    """Return the rows of a query on a `Topic`, as a command with --no-strict gets them."""
+    """Return the rows of a query on a `Topic`, as a command with --no-strict gets them. A dict has several topics."""
 
-    def ask(topic, text, **options):
+    def ask(topic, text, *, is_for_workbook=False, **options):
         warned.clear()
         chosen = ScanOptions(sample=1, widens=True, is_for_analysis=True, **options)
-        topics = QueryTopics(
-            lambda name, _, options: TopicScan.sampled(topic, topic.resolve(), options),
-            lambda name: False,
-            Selection(),
-            chosen,
-            {},
-        )
-        with Doubts(warned.append).applied(), sql.query(text, topics, (), str(tmp_path)) as (_, batches):
+
+        def open_topic(name, _, options):
+            source = topic[name] if isinstance(topic, dict) else topic
+            return TopicScan.sampled(source, source.resolve(), options)
+
+        topics = QueryTopics(open_topic, lambda name: False, Selection(), chosen, {})
+        query = sql.query(text, topics, (), str(tmp_path), is_for_workbook=is_for_workbook)
+        with Doubts(warned.append).applied(), query as (_, batches):
             rows = [row for batch in batches for row in zip(*map(json_texts, batch.columns), strict=True)]
         return [[json.loads(cell, parse_float=Decimal) for cell in row] for row in rows]
 

@@ -25,7 +25,7 @@ class Topic:
     def resolve(self, *_, waits=True):
         return {PARTITION: range(len(self.records))}
 
-    def read(self, ranges):
+    def read(self, ranges, *, keeps_receipts=False):
         offsets = ranges[PARTITION]
         self.reads += offsets == range(len(self.records))
         for start in offsets[::10]:
@@ -48,3 +48,8 @@ def hidden(texts, usual="null", shape="%s"):
 def cells(*values):
     """Return a topic whose field `x` has these values."""
     return Topic([json.dumps({"x": value}) for value in values])
+
+
+def columns(**fields):
+    """Return a topic whose fields have these values."""
+    return Topic([json.dumps(dict(zip(fields, row, strict=True))) for row in zip(*fields.values(), strict=True)])

@@ -53,7 +53,7 @@ def test_generated_queries_agree_with_python(ask, seed):
         ((greatest,),) = ask(topic, f"select max(try_cast({x} as double)) from {source}")
         assert float(greatest) == max(numbers)
         return
-    values = [value for value in values if value != "" and (value != "n/a" or not parts)]
+    values = [value for value in values if value not in ("", "n/a") or not parts]
     limit = "a" if makers == STRINGS else 9
     questions = f"max({x}), count(*) filter ({x} > {limit!r}), count(distinct {x}), list({x} order by {x})"
     expected = [max(values), sum(value > limit for value in values), len(set(values)), sorted(values)]

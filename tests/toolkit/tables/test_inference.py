@@ -34,9 +34,9 @@ def test_a_field_gets_the_type_of_its_values(ask, values, kind, shown):
     assert ask(cells(*values), "select typeof(x), x from t") == [[kind, value] for value in shown]
 
 
-@pytest.mark.parametrize("texts", [["F", "T"], ["NO", "true"], ["7", "2E5"], ["1.10", "1.9"], ["1.250", "0.25"]])
-def test_a_possible_code_or_version_is_converted_only_on_request(ask, texts):
-    assert ask(cells(*texts), "select x from t") == [[text] for text in texts]
+@pytest.mark.parametrize("texts", [["F", "T"], ["NO", "true"], ["7", "2E5"]])
+def test_a_possible_code_is_converted_only_on_request(ask, texts):
+    assert ask(cells(*texts), "select typeof(x), x from t") == [["VARCHAR", text] for text in texts]
     assert ask(cells(*texts), "select typeof(x) from t", infer_types=True)[0] != ["VARCHAR"]
 
 
@@ -53,7 +53,7 @@ def test_nothing_is_converted_if_the_user_forbids_it_or_a_program_reads(ask):
         ("1", "007", "VARCHAR"),
         ("1", "2E5", "VARCHAR"),
         ("1", "0.5", "DECIMAL(18,1)"),
-        ("1.10", "1.9", "VARCHAR"),
+        ("1.1", "1.25", "DECIMAL(18,2)"),
         ("true", "F", "VARCHAR"),
         ("", "7", "BIGINT"),
         ("04/05/2026", "25/05/2026", "DATE"),
@@ -152,13 +152,11 @@ def test_a_decimal_rounds_no_answer(ask, convert, expression, answer):
 @pytest.mark.parametrize(
     ("query", "advice"),
     [
-        ("from t where id like '1%' and price > 0", "--type id=string)"),
-        ("from t where id = 'none'", "--type id=string)"),
-        ("select substr(day, 1, 4) from t", "--type day=string)"),
-        ("select day[1:4] from t", "--type day=string)"),
-        ("select price * price * price from t", "--type price=double)"),
+        ("from t where id like '1%' and id > 0", "NAME::varchar)"),
+        ("select sum(id) from t where id <> 'none'", "NAME::varchar)"),
+        ("select id + 1, price * price * price from t", "--type price=double)"),
         ("select sum(zip) from t", "--type zip=bigint)"),
-        ("select zip->>'$' from t", "--type zip=json reads it as JSON)"),
+        ("select zip->>'$' from t", "--type zip=json)"),
         ("select year(nothing) from t", "--type NAME=timestamptz)"),
     ],
 )

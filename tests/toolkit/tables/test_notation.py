@@ -1,4 +1,4 @@
-"""The user says how strings spell numbers and times, and a query that needs it names the option."""
+"""The user says how strings spell numbers and times, unless only one notation reads them."""
 
 import json
 import re
@@ -11,7 +11,7 @@ import pytest
 
 from ottla.tables import RecordMismatch, TableError
 from ottla.toolkit.tables.notation import Notation, checked_formats
-from tests.toolkit.tables.harness import Topic, hidden
+from tests.toolkit.tables.harness import Topic, columns, hidden
 
 
 def topic_of(texts):
@@ -55,10 +55,13 @@ SPELLINGS = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("texts", "notation", "greatest"), SPELLINGS, ids=[one[0][0] for one in SPELLINGS])
-def test_the_warning_names_the_option_that_gives_the_right_answer(ask, warned, texts, notation, greatest):
+def test_a_query_uses_the_only_notation_unless_it_must_guess_the_century(ask, warned, texts, notation, greatest):
     topic = topic_of(texts)
-    assert ask(topic, "select max(x) from t", infer_types=True) == [[max(texts)]]
-    assert list(map(suggested, warned)) == [[notation]]
+    right = ask(topic, "select max(x) from t", notation=notation)
+    is_guess = "%y" in str(notation)
+    assert ask(topic, "select max(x) from t") == ([[max(texts)]] if is_guess else right)
+    assert list(map(suggested, warned)) == ([[notation]] if is_guess else [])
+    assert ask(topic, "select x from t") == [[text] for text in texts]
     rows = topic.table(infer_types=True, notation=notation).to_arrow()
     for name in ("x", "_key"):
         assert max(rows[name].drop_null().to_pylist()) == greatest
@@ -80,9 +83,35 @@ def test_ambiguous_values_get_a_choice(ask, warned, texts, notations):
     assert (list(map(suggested, warned)), "is ambiguous" in warned[0]) == ([notations], True)
 
 
-def test_the_option_fits_the_values_outside_the_sample_too(ask, warned):
-    ask(hidden(['"1,234.5"'], '"1,234"', '{"x": %s}'), "select max(x) from t")
-    assert list(map(suggested, warned)) == [[Notation(".")]]
+@pytest.mark.parametrize(("late", "usual", "greatest"), [("1,234.5", "1,234", "1234.5"), ("9,5", "3", "9.5")])
+def test_the_notation_fits_the_values_outside_the_sample_too(ask, warned, late, usual, greatest):
+    topic = hidden([f'"{late}"'], f'"{usual}"', '{"x": %s}')
+    assert (ask(topic, "select max(x) from t"), warned) == ([[Decimal(greatest)]], [])
+
+
+def test_each_field_has_its_own_notation(ask, warned):
+    topic = columns(a=["9,5", "1.000,25"], b=["1,000.5", "2"], zip=["27001.0", "98001.0"])
+    assert (ask(topic, "select sum(a), sum(b) from t"), warned) == ([[1009.75, 1002.5]], [])
+    assert (ask(topic, "select sum(a) from t where zip = 98001", notation=Notation(",")), warned) == ([[1000.25]], [])
+
+
+@pytest.mark.parametrize("constant", ["2025-03-14 01:20", "3/14/2025 1:20"])
+def test_a_time_in_another_notation_is_found_in_either_spelling(ask, warned, constant):
+    topic = topic_of(["3/14/2025 1:20", "12/2/2024 9:05"])
+    assert (ask(topic, f"select _offset from t where x = '{constant}'"), warned) == ([[0]], [])
+
+
+@pytest.mark.parametrize(
+    ("texts", "time_format"),
+    [(["10/2019", "9/2019"], "%m/%Y"), (["Oct-19", "Sep-19"], "%b-%y"), (["1-Jan-20", "2-Dec-19"], "%d-%b-%y")],
+)
+def test_months_and_short_dates_are_not_ordered_as_text(ask, warned, texts, time_format):
+    query = "select _offset from t order by x desc limit 1"
+    ask(topic_of([*texts, "TBD"]), query)
+    assert list(map(suggested, warned)) == [[formats(time_format)]]
+    ask(topic_of(texts), query)
+    assert list(map(suggested, warned)) == [[formats(time_format)]]
+    assert (ask(topic_of(texts), query, notation=formats(time_format)), warned) == ([[0]], [])
 
 
 @pytest.mark.slow
@@ -126,10 +155,11 @@ def test_the_advice_does_not_doubt_a_decimal_mark_that_was_given(ask, warned, ma
     assert ask(topic, query, types={"x": pa.float64()}, notation=Notation(mark)) == [[largest]]
 
 
-@pytest.mark.parametrize("query", ["select sum(x) from t", "from t where x > 9"])
-def test_an_error_about_text_names_the_option(ask, query):
-    with pytest.raises(TableError, match="add --decimal-mark ','"):
-        ask(topic_of(["9,9", "44,6"]), query)
+@pytest.mark.parametrize("query", ["select sum(x) from t", "select sum(x::double) from t where x > 9"])
+def test_a_calculation_uses_the_only_notation_or_names_the_choice(ask, query):
+    assert ask(topic_of(["9,9", "44,6"]), query) == [[54.5]]
+    with pytest.raises(TableError, match=r"add --decimal-mark '\.' or --decimal-mark ','"):
+        ask(topic_of(["9,900", "44,600"]), query)
 
 
 @pytest.mark.parametrize(

@@ -1,58 +1,70 @@
-"""A query stops if it may compare text that looks like numbers or times."""
+"""A query stops if it orders text that looks like numbers or times."""
 
 import json
+import re
+from decimal import Decimal
 
 import pyarrow as pa
 import pytest
 
 from ottla.tables import TableError
 from ottla.toolkit.tables.columns import MAP
-from ottla.toolkit.tables.queries.words import Words
-from tests.toolkit.tables.harness import Topic, cells, hidden
+from tests.toolkit.tables.harness import Topic, cells, columns, hidden
 
 pytestmark = pytest.mark.slow
+
+
+RATES = columns(x=["9", "100", "<1"], o=[{"x": "9"}, {"x": "100"}, {"x": "<1"}], other=["a", "b", "c"])
 
 
 @pytest.mark.parametrize(
     "text",
     [
         'from t order by "X" desc',
-        "select x from t order by other",
         "select y from (select t.x as y from t) where y between '1' and '9'",
         "select greatest(o['x'], '3') from t",
-        "select arg_max(id, x) from t",
-        "select max(x)::double from t",
+        "select arg_max(other, x) from t",
         "select cast(x > '9' as int) from t",
-        "select x::double as y from t order by x",
-        "select (select x from t order by x limit 1)::double",
+        "select rank() over (order by x) from t",
+        "select list(x order by x) from t",
+        "select list_sort(list(x)) from t",
+        "select (select x from t order by x limit 1)::varchar",
         "from query('select max(x) from t')",
-        "from t asof join u using (x)",
-        "select * from t order by 2",
-        "from t order by all",
-        "select max(#2) from t",
-        "select max(columns(*)) from t",
-        "summarize t",
+        "from t asof join t u using (x)",
+        "select * from t order by 1",
+        "select other from t order by (x, other)",
+        "select max(#1) from t",
+        "select max(columns('^x')) from t",
+        "summarize select x from t",
+        "select x from t union all select other from t order by 1",
+        "select x[1:1] from t order by x",
+        "pivot (select x, other from t) on other using max(x)",
+        "select a from (pivot (select x, other from t) on other using max(x))",
     ],
 )
-def test_a_query_may_order_a_field_that_it_names(text):
-    assert Words(text).may_order("X")
+def test_a_query_stops_if_it_orders_text_that_looks_like_numbers(ask, warned, text):
+    ask(RATES, text)
+    assert ["x' of 't', which is text because of '<1'" in one for one in warned] == [True]
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        "select x, temp_max, count(*) from t group by all",
+        "select x, count(*) from t group by all",
         "select * from t order by other",
-        "select other, count(*), sum(a * b) from t group by 1 order by 2 -- x",
-        "select x(other), other::x from t order by 1",
-        "summarize select other from t",
-        "select other from t join u on u.id = t.x join v using (x) where x in ('1') order by other",
-        "select max(t.x::double), min(try_cast(o.x as int)), max(o['x']::int), max(strptime(x, '%Y')) from t",
-        "select max(replace(x, '$', '')::double), max((o->>'$.x')::double) from t",
+        "select x, count(*) from t where other > 'a' group by 1 order by 2",
+        "select arg_max(x, other) from t",
+        "select other as x from t order by x",
+        "select substr(x, 1, 1) as x, count(*) from t group by 1 order by 1",
+        "select x[1:1] from t order by 1",
+        "select t.other from t join t u using (x) where x in ('1') order by 1",
+        "select max(try_cast(x as double)), min(try_cast(o.x as int)), max(x::varchar) from t",
+        "pivot (select x, other from t) on x using max(other)",
     ],
 )
-def test_a_field_that_is_absent_cast_or_only_grouped_is_not_ordered(text):
-    assert not Words(text).may_order("x")
+def test_a_query_that_orders_something_else_does_not_stop(ask, warned, text):
+    ask(RATES, text)
+    assert warned == []
 
 
 @pytest.mark.parametrize(
@@ -62,7 +74,6 @@ def test_a_field_that_is_absent_cast_or_only_grouped_is_not_ordered(text):
         (["9", "<0.5", "<0.5", "<1", "100"], "<0.5", "--on-error column --type x=double"),
         ([7, 100, "-", "-", "-"], "-", "--on-error column --type x=double"),
         (["1", "1", "1", "W"], "W", "--on-error column --type x=double"),
-        (["1.9", "1.10"], "1.10", "--type x=double"),
         (["7", "2E5", "100"], "2E5", "--type x=double"),
         (["25", "1.234"], "1.234", "--decimal-mark '.' or --decimal-mark ','"),
         (["04/05/2026"], "04/05/2026", "--time-format '%d/%m/%Y' or --time-format '%m/%d/%Y'"),
@@ -106,22 +117,84 @@ def test_a_cell_outside_the_sample_is_shown(ask, warned):
     assert ["'<0.5'" in one and "--type 'a; b=double'" in one for one in warned] == [True]
 
 
+@pytest.mark.parametrize("condition", ["x = 10", "x not in (10, 20)", "x = _offset"])
+def test_text_is_not_rounded_to_be_compared_with_a_number(ask, warned, condition):
+    ask(cells("+9.50", "+1.9"), f"select count(*) from t where {condition}")
+    assert ["would change '+9.50' in 'x'" in one for one in warned] == [True]
+
+
+@pytest.mark.parametrize("clause", ["order by id", "where id > 1"])
+def test_a_code_is_not_joined_with_an_id_that_the_query_needs_as_a_number(ask, warned, clause):
+    topics = {"t": columns(id=["7", "42"], n=[7, 8]), "u": columns(code=["007", "42"])}
+    ask(topics, f"select id from t join u on id = code {clause}")
+    assert ["would change '007' in 'code'" in one for one in warned] == [True]
+    assert (ask(topics, f"select id from t join u on id::varchar = code {clause}"), warned) == ([[42]], [])
+    assert (ask(topics, "select n from t join u on n = code where code = 7"), warned) == ([[7]], [])
+
+
 @pytest.mark.parametrize(
-    ("values", "condition", "stops"),
+    "text",
     [
-        (["1.10", "1.9"], "x = '1.10'", False),
-        (["1.10", "1.1"], "x = '1.10'", True),
-        (["9.50", "1.9"], "'9.5' = t.x", True),
-        (["9.50", "1.9"], "x not in (10, 20)", True),
-        (["9.50", "1.9"], "x = _offset", True),
-        (["9.50", "1.9"], "_offset = 1 and x is not null", False),
-        (["04/05/2026"], "x = '2026-05-04'", True),
-        (["1001", "1002", "guest"], "x = _key or x in ('guest', '1001')", False),
+        "select distinct * from t",
+        "from t union from t",
+        "from t except from u",
+        "select *, count(*) from t group by all",
+        "select count(distinct t) from t",
     ],
 )
-def test_a_test_for_equality_stops_if_text_may_give_other_rows(ask, warned, values, condition, stops):
-    ask(cells(*values), f"select count(*) from t where {condition}")
-    assert len(warned) == stops
+@pytest.mark.parametrize("infer_types", [None, False])
+def test_an_offset_does_not_keep_duplicates_apart_in_silence(ask, warned, text, infer_types):
+    ask(cells(1, 1), text, infer_types=infer_types)
+    remedy = re.search(r"\* exclude \(.*?\)", warned[0])[0]
+    assert (ask(cells(1, 1), f"select distinct {remedy} from t"), warned) == ([[1]], [])
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["select distinct x, _offset from t", "select distinct on (_partition, x) * from t", "from t union all from u"],
+)
+def test_an_offset_that_is_named_or_only_printed_does_not_stop(ask, warned, text):
+    assert (len(ask(cells(1, 2), text)) >= 2, warned) == (True, [])
+
+
+DECIMALS = {"price": pa.decimal128(9, 2), "fee": pa.decimal128(9, 4)}
+
+
+@pytest.mark.parametrize(
+    ("text", "remedied", "answer"),
+    [
+        ("select sum(fee) from t union all select sum(price) from t", ("sum(fee)", "sum(fee)::double"), "0.0032"),
+        ("select median(price) from t", ("price", "price::double"), "1.875"),
+        ("select count(*) from t where price > '2.495'", ("'", ""), "1"),
+        ("select count(*) from t where n in ('1.5', '3')", ("'", ""), "0"),
+    ],
+)
+def test_a_query_that_would_round_declared_decimals_or_a_constant_stops(ask, warned, text, remedied, answer):
+    topic = columns(price=[1.25, 2.5], fee=[0.0012, 0.002], n=[1, 2])
+    ask(topic, text, types=DECIMALS)
+    assert [one.startswith("DuckDB would round") for one in warned] == [True]
+    assert (ask(topic, text.replace(*remedied), types=DECIMALS)[0], warned) == ([Decimal(answer)], [])
+
+
+def test_a_cast_that_the_query_has_may_round(ask, warned):
+    query = "select sum(fee)::decimal(38,1), '2.495'::decimal(9,2) from t"
+    assert (ask(columns(price=[1], fee=[0.25]), query, types=DECIMALS), warned) == ([[Decimal("0.3"), 2.5]], [])
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        ("select zip, weight, sum(n), sum(rate) from t group by all", ["rate"]),
+        ("select sum(n) from t where zip = 1067 and rate = 9 and weight like '%'", ["rate"]),
+        ("select rate, weight::double, sum(zip) from t group by all", ["zip"]),
+        ("select rate, zip, nope from t where n like '1'", []),
+    ],
+)
+def test_advice_names_only_the_field_that_is_at_fault(ask, text, named):
+    topic = columns(n=["1", "2", "3"], zip=["01067", "1", "2"], rate=["<1", "1", "9"], weight=["1", "2", "<2"])
+    with pytest.raises(TableError) as raised:
+        ask(topic, text)
+    assert (re.findall(r"--type (\w+)", str(raised.value)), "BIGINT" in str(raised.value)) == (named, False)
 
 
 PRICES = Topic([json.dumps({"o": {"n": number, "s": str(number), "name": "tea"}}) for number in (9.5, 120.25)])

@@ -51,19 +51,19 @@ def test_generated_files_and_queries_agree_with_read_csv(ask, warned, tmp_path, 
     rows = [{name: make(rng) for name, make in CELLS.items()} for _ in range(40)]
     for name in CELLS:
         for row in rng.sample(rows, rng.choice([0, 5])):
-            row[name] = "" if name in TEXTS else missing
+            row[name] = None if name in TEXTS else missing
     rows[0]["amount"] = "2.5E-2"  # so that the column always has three decimal places
     late = rng.choice(list(CELLS))
     rows[20][late] = "unknown"  # outside the sample
     for row in rows:  # in a column of text, `read_csv` would still take the word for null
-        row[late] = "" if row[late] == missing else row[late]
+        row[late] = None if row[late] == missing else row[late]
     with open(path := tmp_path / "t.csv", "w", newline="", encoding="utf-8") as file:
         csv.writer(file).writerows([CELLS, *(row.values() for row in rows)])
 
     names = ", ".join(f'"{name}"' for name in CELLS)
     queries = [f"select {names} from t", f"select column_type from (describe select {names} from t)"]
     for name in rng.sample(list(CELLS), 3):
-        limit = "'{}'".format(next(row[name] for row in rows if row[name] not in ("", missing)).replace("/", "-"))
+        limit = "'{}'".format(next(row[name] for row in rows if row[name] not in (None, missing)).replace("/", "-"))
         queries.append(f'select min("{name}"), count("{name}"), count(*) filter ("{name}" > {limit}) from t')
         queries.append(f'select "{name}", count(*) from t group by 1 order by 1')
     if late != "amount":
@@ -107,8 +107,8 @@ def inferred(texts):
         (["2026-05-04 04:00:00 -0800"], pa.timestamp("us", "UTC"), [datetime(2026, 5, 4, 12, tzinfo=UTC)]),
         (["4/5/2026"] * 10 + ["12/25/2026"], pa.date32(), [date(2026, 4, 5)] * 10 + [date(2026, 12, 25)]),
         (["25.12.2026"] + ["04.05.2026"] * 10, pa.date32(), [date(2026, 12, 25)] + [date(2026, 5, 4)] * 10),
-        (["NA", "DE", ""], pa.string(), ["NA", "DE", None]),
-        (["", "NA"], pa.string(), [None, "NA"]),
+        (["NA", "DE", ""], pa.string(), ["NA", "DE", ""]),
+        (["", "NA"], pa.string(), ["", "NA"]),
     ],
 )
 def test_the_type_holds_every_value(texts, kind, values):

@@ -44,7 +44,9 @@ def export(topic: str, file: str, overwrite: bool, as_json: bool, topics: Topics
         elif kind == "xlsx":
             rows = scan.retrying(lambda: write_table(file, kind, scan.schema, _with_remarks(scan), is_exact=exact))
         else:
-            rows = scan.retrying(lambda: write_table(file, kind, scan.schema, scan.batches(), is_exact=exact))
+            rows = scan.retrying(
+                lambda: write_table(file, kind, scan.schema, scan.batches(keeps_receipts=True), is_exact=exact)
+            )
         if as_json:
             offsets = [
                 {"partition": key.partition, "start": one.start, "end": one.stop} for key, one in scan.ranges.items()
@@ -60,8 +62,8 @@ def export(topic: str, file: str, overwrite: bool, as_json: bool, topics: Topics
 def _with_remarks(scan: TopicScan) -> Iterator[pa.RecordBatch]:
     """Yield the rows, and then name the columns of text that look like numbers or times, which a sum would skip."""
     paths = [path for path in scan.paths_of(pa.string()) if scan.schema.field(path[0]).type == pa.string()]
-    texts = {path[0]: DoubtfulText(path, scan.options.rules) for path in paths if scan.options.infers}
-    for batch in scan.batches():
+    texts = {path[0]: DoubtfulText(scan, path) for path in paths if scan.options.infers}
+    for batch in scan.batches(keeps_receipts=True):
         for name, text in texts.items():
             text.add(batch[name])
         yield batch

@@ -62,7 +62,8 @@ def sql(
     """Run a QUERY in DuckDB's SQL, in which each topic is a table of its committed records.
 
     The fields of the values are columns, followed by _partition, _offset, _timestamp, _key, _headers and _tombstone.
-    Their values decide their types. A compacted topic has only the latest row of each key, unless you pass --history.
+    A field that the query only prints, groups by or treats as text stays as it is stored. Otherwise its values
+    decide its type. A compacted topic has only the latest row of each key, unless you pass --history.
     Put a name with a dot or a hyphen in double quotes. Limit the read with --from and --until, because WHERE reads the
     whole range. The options apply to all topics in the query, but a compacted topic that is joined with another kind
     of topic is read from its start. SHOW TABLES lists the topics. Needs the `tables` extra.
@@ -75,12 +76,14 @@ def sql(
     require_tables("duckdb")
     query_topics = topics.for_query(dict.fromkeys(compacted, True) | dict.fromkeys(not_compacted, False))
 
-    def answer(scratch: str, resources: ExitStack) -> _Result:
+    def answer(scratch: str, resources: ExitStack, kind: str = "") -> _Result:
         # DuckDB knows only the topics that a query names.
         if [token for token in tokens_of(query) if token not in ("all", ";")] == ["show", "tables"]:
             names = pa.record_batch({"name": pa.array(topics.names(), pa.string())})
             return names.schema, [names]
-        result = resources.enter_context(engine.query(query, query_topics, named, scratch))
+        result = resources.enter_context(
+            engine.query(query, query_topics, named, scratch, is_for_workbook=kind == "xlsx")
+        )
         show_progress("")  # of a read that LIMIT has cut short
         return result
 
@@ -108,7 +111,7 @@ def sql(
             if output is None:
                 return _on_own_thread(lambda: show(*answer(scratch, resources)), scratch)
             kind = checked_format(output, "--output", overwrite=overwrite)
-            result = _on_own_thread(lambda: answer(scratch, resources), scratch)
+            result = _on_own_thread(lambda: answer(scratch, resources, kind), scratch)
             return until_stopped(lambda: save(output, kind, result))
 
     run_blocking(run)

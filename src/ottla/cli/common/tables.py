@@ -134,8 +134,8 @@ _OPTIONS: Final = (
     click.option(
         "--infer-types/--no-infer-types",
         default=None,
-        help="Read strings as the numbers, booleans, dates or times that they all are, and empty ones as null. "
-        "Queries and workbooks do so by default, except for possible codes and versions.",
+        help="Read strings as the numbers, booleans, dates or times that they all are. By default, a workbook does so "
+        "except for possible codes and versions, and a query for the fields whose values it needs.",
     ),
     click.option(
         "--decimal-mark",

@@ -19,15 +19,19 @@ from ottla.toolkit.tables.errors import Path
 from ottla.toolkit.tables.notation import Notation
 from ottla.toolkit.tables.notation_search import NotationSearch
 from ottla.toolkit.tables.printing import matching
-from ottla.toolkit.tables.string_types import Rules, StringInference, are_numbers, distinct_values, look_like_timestamps
+from ottla.toolkit.tables.scan import TopicScan
+from ottla.toolkit.tables.string_types import StringInference, are_numbers, distinct_values, look_like_timestamps
 
 _NUMERAL: Final = r"[+-]?(\d*[.,]?\d+([eE][+-]?\d+)?|\d{1,3}((,\d{3})+(\.\d+)?|(\.\d{3})+,\d+))"
 """With either decimal mark, such as `+3`, `9,9`, `1e-3` or `1,234.50`."""
 _WITH_UNIT: Final = r"[+-]?(\p{Sc} ?-?\d[\d.,]*|[A-Z]{3} -?\d[\d.,]*[.,]\d\d|\d[\d.,]*( ?%| ?\p{Sc}| \pL{1,3}))"
 """Such as `$9.50`, `CHF 9.50`, `12 %` or `3 kg`. Without its cents, `INV 950` is taken for a code."""
 _DATE: Final = r"(\d{4}[-/]\d\d?[-/]\d\d?|\d\d?[-/.]\d\d?[-/.]\d{4}|\pL{3,9} \d\d?,? \d{4}|\d\d?[- ]\pL{3,9}[- ]\d{4})"
-_SHORT_DATE: Final = r"\d\d?/\d\d?/\d\d"
-"""Codes have this form too, so such cells count as dates only if one format reads them all."""
+_SHORT_DATE: Final = r"(\d\d?/\d\d?/\d\d|\d\d?/\d{4}|(\d\d?-)?\pL{3}-\d\d)"
+"""Such as `3/21/22`, `10/2019`, `Sep-19` or `1-Jan-20`.
+
+Codes have these forms too, so such cells count as dates only if one format reads them all.
+"""
 _TIME: Final = rf"({_DATE}[T ])?\d?\d:\d\d[\d:.,+\- APMZUTC]*|{_DATE}"
 _VALUE: Final = f"^({_NUMERAL}|{_WITH_UNIT}|{_TIME}|{_SHORT_DATE})$"
 _BOUND: Final = f"^[<>≤≥]=? ?{_NUMERAL}$"
@@ -39,9 +43,9 @@ _SHOWN_STRAYS: Final = 3
 class DoubtfulText:
     """Watches the strings of one field."""
 
-    def __init__(self, path: Path, rules: Rules) -> None:
-        self._path = path
-        self._knows_mark = rules.notation.decimal_mark is not None
+    def __init__(self, scan: TopicScan, path: Path) -> None:
+        self._path, self._is_declared, rules = path, scan.is_declared(path), scan.rules_for(path)
+        self._notation = rules.notation
         self._inference = StringInference(rules)
         self._notations_of_all, self._notations_of_values = NotationSearch(), NotationSearch()
         self._values = self._distinct_values = 0
@@ -108,15 +112,25 @@ class DoubtfulText:
         are_mostly_values = self._values > 0 or self._distinct_values > 0
         return not self.are_codes and (are_mostly_values or bool(self._notations_of_all.found))
 
+    @property
+    def certain_notation(self) -> Notation | None:
+        """The only notation that reads all cells. A year of two digits is a guess, and `10/2019` may be a serial."""
+        found = self._notations_of_all.found
+        if len(found) != 1 or any("%y" in one or one == "%m/%Y" for one in found[0].time_formats):
+            return None
+        return found[0]
+
     def explanation(self) -> str:
         """Return why the field is text and how to convert it, to follow "it is text because"."""
-        cell, as_double = self._inference.version or self._culprit or self._example, type_option(self._path, "double")
+        cell, as_double = self._culprit or self._example, type_option(self._path, "double")
         reading = self._inference.reading
         if reading.type != pa.string() and not self._strays:
-            return f"a schema or a join with a key needs {_shown(cell)} as a string; cast it, or add --infer-types"
-        if self._inference.version:
-            return f"{_shown(cell)} may be a version; for numbers, add {as_double}"
-        if self._culprit and are_numbers(pa.array([cell])):
+            if self._is_declared:
+                return f"a schema declares {_shown(cell)} as a string; cast it, or add --infer-types"
+            return "the query also treats it as text; where you need its value, convert it with a cast or strptime"
+        if self._culprit and self._inference.version:
+            return f"{_shown(self._inference.version)} may be a version; for numbers, add {as_double}"
+        if self._culprit and are_numbers(self._notation.all_usual(pa.array([cell]), pa.float64())):
             return f"{_shown(cell)} may be a code; for numbers, add {as_double}"
         if notations := self._notations_of_all.found:
             return _advice_on_notation(self._culprit or next(iter(self._strays), cell), notations)
@@ -141,7 +155,7 @@ class DoubtfulText:
         if _is(self._example, _TIME) or pa.types.is_temporal(self._inference.reading.type):
             has_zone = re.search(r":\d\d.*[-+ZU]", self._example)
             return type_option(self._path, "timestamptz" if has_zone else "timestamp")
-        needs_mark = "," in self._example and not self._knows_mark
+        needs_mark = "," in self._example and self._notation.decimal_mark is None
         return type_option(self._path, "double") + (" and --decimal-mark" if needs_mark else "")
 
 

@@ -30,9 +30,9 @@ class _FieldInference(Protocol):
 class TableInference:
     """What the values of each field have been so far."""
 
-    def __init__(self, fields: Iterable[tuple[Path, pa.DataType]], rules: Rules) -> None:
+    def __init__(self, fields: Iterable[tuple[Path, pa.DataType, Rules]]) -> None:
         self._fields: dict[Path, _FieldInference] = {}
-        for path, kind in fields:
+        for path, kind, rules in fields:
             if kind == pa.string():
                 self._fields[path] = StringInference(rules)
             elif kind == JSON and rules.is_for_analysis:
@@ -45,6 +45,9 @@ class TableInference:
 
     def copy(self) -> Self:
         return deepcopy(self)
+
+    def drop(self, path: Path) -> None:
+        del self._fields[path]
 
     def add(self, columns: dict[str, pa.Array]) -> None:
         for path, field in self._fields.items():

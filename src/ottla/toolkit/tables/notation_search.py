@@ -1,4 +1,4 @@
-"""Find the notations that fit all strings of a field. They are only ever suggested: the user chooses."""
+"""Find the notations that fit all strings of a field. A query uses the notation if there is only one."""
 
 import calendar
 import re
@@ -105,6 +105,8 @@ def _format_of(text: str, order: str) -> str | None:
     """Return the format that has the shape of the text, such as `%m/%d/%Y %H:%M` for `12/25/2025 8:26`."""
     if len(text) > _MAX_LENGTH or "%" in text or _VERSION.fullmatch(text):
         return None
+    if re.fullmatch(r"\d\d?/\d{4}", text):
+        return "%m/%Y"
     pieces = _PIECE.findall(_TIME.sub(_time_format, text, count=1))
     for at, piece in enumerate(pieces):
         if piece.isalpha():
@@ -128,7 +130,7 @@ def _names_of_numbers(numbers: list[str], order: str, *, has_month: bool) -> str
     """Return the directive of each number outside the time, or None if they are no date."""
     if not has_month:
         return {0: "", 3: order}.get(len(numbers))
-    if len(numbers) == 1 and len(numbers[0]) == 4:
+    if len(numbers) == 1 and len(numbers[0]) in (2, 4):
         return "Y"
     if len(numbers) != 2:
         return None

@@ -5,13 +5,13 @@ The client's background loop fetches them, so callers may be on any thread, or i
 
 import sys
 import threading
-from collections.abc import AsyncGenerator, Collection, Generator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from itertools import chain
-from typing import Final
+from typing import Final, cast
 
 from ottla.client.admin.admin import Admin
 from ottla.client.arguments.validation import conform
@@ -19,6 +19,7 @@ from ottla.client.consumer.open_transactions import describe_blocked, wait_for_t
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.requests.list_offsets import OffsetAndTimestamp
 from ottla.client.runtime.loop_thread import shared_loop
+from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.common.clock import SystemClock
 from ottla.common.inputs.doubts import doubt
 from ottla.common.inputs.times import ExactTime
@@ -55,6 +56,9 @@ type Bound = int | str | datetime | Mapping[int, int] | Position | None
 _COMMITTED: Final = IsolationLevel.READ_COMMITTED
 _POLICY: Final = "cleanup.policy"
 _has_progress: Final = threading.Event()
+
+is_data: Final = cast(Callable[[Record], bool], is_no_receipt)
+"""It looks only at the headers, which a stored record has too."""
 
 
 @dataclass
@@ -147,11 +151,15 @@ class TopicSource:
             look_up = partial(_offsets_at, admin, _COMMITTED)
             return logs, await resolve(first, logs, look_up), await resolve(last, logs, look_up)
 
-    def read(self, ranges: Ranges) -> Generator[RecordChunk]:
-        """Yield the committed records in the ranges, in each partition's order."""
+    def read(self, ranges: Ranges, *, keeps_receipts: bool = False) -> Generator[RecordChunk]:
+        """Yield the committed records in the ranges, in each partition's order.
+
+        A replay's receipts and marks are no dead letters, so they are left out. But a copy of the topic needs them, or
+        the letters that they have finished would be due again.
+        """
         loop, total = shared_loop(), sum(map(len, ranges.values()))
         done = dict.fromkeys(ranges, 0)
-        chunks = self._chunks(ranges, done)
+        chunks = self._chunks(ranges, done, keeps_receipts)
 
         async def advance() -> RecordChunk | None:
             return await anext(chunks, None)
@@ -175,7 +183,9 @@ class TopicSource:
             if shows_progress:
                 show_progress("")
 
-    async def _chunks(self, ranges: Ranges, done: dict[TopicPartition, int]) -> AsyncGenerator[RecordChunk]:
+    async def _chunks(
+        self, ranges: Ranges, done: dict[TopicPartition, int], keeps_receipts: bool
+    ) -> AsyncGenerator[RecordChunk]:
         async with Admin(self._bootstrap, cluster=self._settings) as admin:
             await self._check_topic(admin)
             chunk = RecordChunk()
@@ -183,7 +193,7 @@ class TopicSource:
                 read_ranges(admin.cluster, ranges, _COMMITTED, partition_bytes=PARTITION_BYTES)
             ) as runs:
                 async for partition, records, _ in runs:
-                    chunk.add(partition.partition, records)
+                    chunk.add(partition.partition, records if keeps_receipts else list(filter(is_data, records)))
                     done[partition] = records[-1].offset + 1 - ranges[partition].start
                     if chunk.is_full:
                         yield chunk

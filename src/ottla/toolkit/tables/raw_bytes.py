@@ -24,7 +24,7 @@ from ottla.toolkit.tables.formats.decoding import Format, PartDecoder
 from ottla.toolkit.tables.formats.json_values import parse
 from ottla.toolkit.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RESERVED
 from ottla.toolkit.tables.printing import json_texts
-from ottla.toolkit.tables.strings import DAY_FIRST, MONTH_FIRST, Reading
+from ottla.toolkit.tables.strings import DAY_FIRST, EMPTY, MONTH_FIRST, Reading
 from ottla.toolkit.tables.unfit_rows import error_explains_row
 
 SELF_DESCRIBING: Final[tuple[Format, ...]] = ("json", "text", "connect")
@@ -173,10 +173,10 @@ def _readings(
             raise Unfit(problems[min(problems)])
         return array
 
-    def infer(decoder: PartDecoder, iso_order: str) -> pa.Array:
+    def infer(decoder: PartDecoder, iso_order: str, missing: frozenset[str]) -> pa.Array:
         decoder.learn(records)
         decoder.settle()
-        inferred = {path: Reading(leaf, iso_order) for path, leaf in leaves.items()}
+        inferred = {path: Reading(leaf, iso_order, missing=missing) for path, leaf in leaves.items()}
         return converted(decode(decoder, ReadAs(decoder.type)), given._replace(inferred=inferred), {})
 
     formats: tuple[Format, ...] = (*SELF_DESCRIBING, "bytes")
@@ -185,4 +185,5 @@ def _readings(
         yield partial(decode, decoder, ReadAs(kind))
         yield partial(decode, decoder, given)
         for iso_order in ("", DAY_FIRST.iso_order, MONTH_FIRST.iso_order) if pa.date32() in leaves.values() else [""]:
-            yield partial(infer, decoder, iso_order)
+            yield partial(infer, decoder, iso_order, frozenset())
+            yield partial(infer, decoder, iso_order, EMPTY)

@@ -47,6 +47,7 @@ class ScanOptions:
         widens: Whether the records alone decide the types: looking further may change any.
         infer_types: None if the user has not chosen.
         is_for_analysis: Whether the table is for a query or a workbook, which infer types unless the user forbids it.
+        is_for_query: Whether it is for a query, which decides for itself what to do with possible versions.
         prefers_decimals: Whether inferred amounts are decimals instead of doubles.
         notation: How strings spell numbers and times, for `types` and `infer_types`.
     """
@@ -64,6 +65,7 @@ class ScanOptions:
     widens: bool = False
     infer_types: bool | None = None
     is_for_analysis: bool = False
+    is_for_query: bool = False
     prefers_decimals: bool = True
     notation: Notation = field(default_factory=Notation)
 
@@ -73,7 +75,8 @@ class ScanOptions:
 
     @property
     def rules(self) -> Rules:
-        return Rules(self.notation, self.infer_types is None, self.is_for_analysis, self.prefers_decimals)
+        is_careful = self.infer_types is None
+        return Rules(self.notation, is_careful, self.is_for_analysis, self.prefers_decimals, not self.is_for_query)
 
 
 def decoders_for(

@@ -37,9 +37,11 @@ from ottla.toolkit.tables.formats.decoding import PartDecoder
 from ottla.toolkit.tables.inference import TableInference
 from ottla.toolkit.tables.latest import has_history, latest_of
 from ottla.toolkit.tables.names import RECORD_COLUMNS, RESERVED
-from ottla.toolkit.tables.ranges import RecordChunk, TopicSource
+from ottla.toolkit.tables.notation import Notation
+from ottla.toolkit.tables.ranges import RecordChunk, TopicSource, is_data
 from ottla.toolkit.tables.sampling import ScanOptions, decoders_for, learn
 from ottla.toolkit.tables.sparse import AbsentNames
+from ottla.toolkit.tables.string_types import Rules
 from ottla.toolkit.tables.strings import Reading
 
 _TIMESTAMP: Final = pa.timestamp("ms", "UTC")
@@ -80,8 +82,10 @@ class TopicScan:
         """Whether the open fields have been checked against the whole range."""
         self._added: list[str] = []
         """The fields that have a type in the options, but are in no record."""
-        self.inferred: Mapping[Path, Reading] = {}
-        self._kept_as_text: set[Path] = set()
+        self.inferred: dict[Path, Reading] = {}
+        self._kept: dict[tuple[Path, pa.DataType], Reading | None] = {}
+        """The fields that a query has taken out of the inference, for as long as they are decoded as this type."""
+        self._notations: dict[Path, Notation] = {}
         self._unchecked: TableInference | None = None
         """The inference that has seen only the sample. Each read shows its rows to a copy of it."""
         self._arrange()
@@ -108,6 +112,10 @@ class TopicScan:
         """Return the fields that may hold JSON objects, and are no maps."""
         paths = [path for path in objects_in(pa.struct(self.schema)) if path and self._is_learnt(path[0])]
         return [path for path in paths if self._decoder_of(path).reads_json]
+
+    def is_declared(self, path: Path) -> bool:
+        """Return whether Avro or Protobuf has given a field its type."""
+        return self._decoder_of(path).has_declared_types
 
     def _decoder_of(self, path: Path) -> PartDecoder:
         return self.decoders["key" if path[0] == "_key" else "value"]
@@ -205,13 +213,24 @@ class TopicScan:
             self._take_types(self._inference_from([self.ranges]), is_final=True)
         return self.inferred != before
 
-    def keep_as_text(self, names: Collection[str]) -> bool:
-        """Stop converting the strings of fields with these names in lower case, and return whether there were any."""
-        converted_strings = [path for path, one in self.inferred.items() if one.source == pa.string() != one.type]
-        if paths := {path for path in converted_strings if path[-1].lower() in names}:
-            self._kept_as_text |= paths
+    def keep(self, readings: Mapping[Path, Reading | None]) -> None:
+        """Stop inferring the types of some fields. Each gets the reading that is given, or stays as it is stored."""
+        for path, reading in readings.items():
+            self._kept[path, self.inferred.pop(path).source] = reading
+            if self._unchecked:
+                self._unchecked.drop(path)
+        self._arrange()
+
+    def rules_for(self, path: Path) -> Rules:
+        return self.options.rules._replace(notation=self._notations.get(path, self.options.notation))
+
+    def use_notations(self, notations: Mapping[Path, Notation]) -> bool:
+        """Give single fields their own notations, and return whether a type has changed."""
+        before = self.inferred
+        if new := notations.keys() - self._notations.keys():
+            self._notations |= {path: notations[path] for path in new}
             self._infer()
-        return bool(paths)
+        return self.inferred != before
 
     def prefer_doubles(self) -> bool:
         """Infer decimals only where doubles cannot hold the values, and return whether a type has changed."""
@@ -223,7 +242,7 @@ class TopicScan:
 
     def _inference_from(self, parts: list[Ranges], *, is_strict: bool = False) -> TableInference:
         fields = [(path, leaf) for path, leaf in leaves_of(self._decoded) if self._is_inferred(path, leaf)]
-        inference = TableInference(fields, self.options.rules)
+        inference = TableInference((path, leaf, self.rules_for(path)) for path, leaf in fields)
         if inference or is_strict:
             with closing(self._chunks(parts)) as chunks:
                 for chunk in chunks:
@@ -233,8 +252,8 @@ class TopicScan:
     def _is_inferred(self, path: Path, leaf: pa.DataType) -> bool:
         """What Avro or Protobuf declares keeps its type, except a string if the user asks for inference."""
         is_requested = self.options.infer_types and leaf == pa.string()
-        is_declared = self._decoder_of(path).has_declared_types and not is_requested
-        return self._is_learnt(path[0]) and not (self._is_given(path) or is_declared or path in self._kept_as_text)
+        is_declared = self.is_declared(path) and not is_requested
+        return self._is_learnt(path[0]) and not (self._is_given(path) or is_declared or (path, leaf) in self._kept)
 
     def _take_types(self, inference: TableInference, *, is_final: bool) -> None:
         self.inferred = inference.readings
@@ -263,6 +282,7 @@ class TopicScan:
         errors = ERROR_COLUMNS if options.keeps_errors else {}
         columns = self._choose_columns(available, errors)
         self._decoded = pa.struct(columns | errors)
+        self._readings = {path: reading for (path, _), reading in self._kept.items() if reading} | self.inferred
         self.schema: pa.Schema = pa.schema(mapped(self._decoded, self._inferred_type))
 
         self._targets = self._targets_for(columns)
@@ -295,7 +315,7 @@ class TopicScan:
         return chosen or {"_offset": available["_offset"]}  # a table needs a column
 
     def _inferred_type(self, path: Path, leaf: pa.DataType) -> pa.DataType:
-        reading = self.inferred.get(path)
+        reading = self._readings.get(path)
         return reading.type if reading is not None and leaf == reading.source else leaf
 
     def _targets_for(self, columns: Mapping[str, pa.DataType]) -> dict[str, ReadAs]:
@@ -332,6 +352,8 @@ class TopicScan:
         schema: pa.Schema | None = None,
         raw: Collection[str] = (),
         absent_names: AbsentNames | None = None,
+        *,
+        keeps_receipts: bool = False,
     ) -> Iterator[pa.RecordBatch]:
         """Yield the rows. Raises `RecordMismatch`, and `TypesChanged` unless the user has chosen `infer_types`.
 
@@ -339,10 +361,11 @@ class TopicScan:
             schema: The columns, if they differ from the scan's: with JSON for fields without values, or with `raw`.
             raw: Those of `_raw` and `_raw_key` that are filled in every row.
             absent_names: Is shown the rows together with their records.
+            keeps_receipts: Whether a replay's receipts and marks are rows too, as they are in an export.
         """
         schema = self.schema if schema is None else schema
         inference = self._unchecked.copy() if self._unchecked else None  # DuckDB may read twice at the same time
-        with closing(self._chunks([self.ranges])) as chunks:
+        with closing(self._chunks([self.ranges], keeps_receipts=keeps_receipts)) as chunks:
             for chunk in chunks:
                 found = self._batch(chunk, raw, is_strict=True)
                 if inference is not None:
@@ -358,17 +381,12 @@ class TopicScan:
             found = self._batch(chunk, is_strict=False)
             for path in paths:
                 values = values_at(found[path[0]], path[1:])
-                yield path, self.inferred[path].of(values) if path in self.inferred else values
+                yield path, self._readings[path].of(values) if path in self._readings else values
 
-    def _chunks(self, parts: list[Ranges]) -> Generator[RecordChunk]:
-        if self.options.latest:
-            yield from latest_of(self._all_chunks(parts))
-        else:
-            yield from self._all_chunks(parts)
-
-    def _all_chunks(self, parts: list[Ranges]) -> Iterator[RecordChunk]:
-        for part in parts:
-            yield from self.source.read(part)
+    def _chunks(self, parts: list[Ranges], *, keeps_receipts: bool = False) -> Generator[RecordChunk]:
+        chunks = (chunk for part in parts for chunk in self.source.read(part, keeps_receipts=keeps_receipts))
+        with closing(chunks):
+            yield from latest_of(chunks) if self.options.latest else chunks
 
     def _check_types(self, inference: TableInference, found: dict[str, pa.Array], rest: Iterable[RecordChunk]) -> None:
         """At a misfit, the inference also gets the rest of the rows, so that the read starts again only once."""
@@ -381,7 +399,7 @@ class TopicScan:
     def _find_absent_names(self, rows: pa.RecordBatch, records: list[Record], absent_names: AbsentNames) -> None:
         if self.options.keeps_errors and (fits := rows["_error"].is_null()).false_count:  # a misfit is null too
             rows, records = rows.filter(fits), list(compress(records, fits.to_pylist()))
-        is_verbatim = self.decoders["value"].format == "json" and not (self.given_paths or self.inferred)
+        is_verbatim = self.decoders["value"].format == "json" and not (self.given_paths or self._readings)
         absent_names.add(rows, records, self._stored_in, is_verbatim=is_verbatim)
 
     def _stored_in(self, records: list[Record], columns: set[str]) -> Iterator[tuple[str, list[Any]]]:
@@ -394,7 +412,7 @@ class TopicScan:
 
     def _converted(self, found: dict[str, pa.Array], schema: pa.Schema) -> pa.RecordBatch:
         columns = [
-            converted(found[one.name], ReadAs(one.type, inferred=self.inferred), {}, (one.name,)) for one in schema
+            converted(found[one.name], ReadAs(one.type, inferred=self._readings), {}, (one.name,)) for one in schema
         ]
         return pa.record_batch(columns, schema.names)
 
@@ -426,13 +444,22 @@ class TopicScan:
         """Return the keys and values by part, and the problems by position. Raises `RecordMismatch`."""
         parts: dict[str, pa.Array] = {}
         problems: dict[int, str] = {}
+        has_receipts = not all(map(is_data, chunk.records))
         for part, target in self._targets.items():
-            parts[part], found = self.decoders[part].decode(chunk.records, target, stops_early=stops_early)
+            records = chunk.records
+            if has_receipts and not self._is_plain(part):  # their bytes have no format, so they are read as null
+                records = [one if is_data(one) else Record(one.offset, one.timestamp, None, None) for one in records]
+            parts[part], found = self.decoders[part].decode(records, target, stops_early=stops_early)
             problems |= {at: f"the {part} does not fit: {problem}" for at, problem in found.items()}
         if problems and stops_early:
             first = min(problems)
             raise RecordMismatch(self.topic, chunk.partitions[first], chunk.records[first].offset, problems[first])
         return parts, problems
+
+    def _is_plain(self, part: str) -> bool:
+        """Return whether the "key" or "value" is a column of text or bytes, as it is stored."""
+        is_text = self.decoders[part].format in ("text", "bytes")
+        return is_text and self.schema.field("_key" if part == "key" else "value").type in (pa.string(), pa.binary())
 
 
 def _is_table(source: TopicSource, ranges: Ranges) -> bool:

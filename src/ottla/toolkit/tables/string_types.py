@@ -57,22 +57,24 @@ class Rules(NamedTuple):
 
     Attributes:
         notation: How the user says that numbers and times are spelled.
-        is_careful: Whether the user has not asked for types. What may be a code or a version then stays text.
+        is_careful: Whether the user has not asked for types. What may be a code then stays text.
         is_for_analysis: Whether the table is for a query or a workbook, so that no program relies on its columns.
         prefers_decimals: Whether amounts are decimals although doubles would hold them.
+        keeps_versions: Whether a careful inference also leaves what may be a version as text.
     """
 
     notation: Notation = Notation()
     is_careful: bool = False
     is_for_analysis: bool = False
     prefers_decimals: bool = True
+    keeps_versions: bool = False
 
 
 class StringInference:
     """The types that all strings of one field have had so far. Each further string can only rule some out.
 
     Attributes:
-        version: A string such as `1.10`, if the field is text because it may hold versions.
+        version: A string such as `1.10`, if the field may hold versions.
     """
 
     def __init__(self, rules: Rules) -> None:
@@ -112,8 +114,8 @@ class StringInference:
         is_integer = pc.and_not(is_plain, pc.greater_equal(pc.find_substring(numerals, "."), 0))
         integers, others = numerals.filter(is_integer), numerals.filter(pc.invert(is_integer))
         if self._rules.is_careful and len(others) > 0:
-            self.version = self._find_version(values)
-            if self.version or matching(unusual, _CODE).true_count:
+            self.version = self.version or self._find_version(values)
+            if (self.version and self._rules.keeps_versions) or matching(unusual, _CODE).true_count:
                 return False
         extremes = pc.min_max(integers.cast(pa.decimal128(DECIMAL_DIGITS))).as_py().values()
         representatives = _representatives(others)
@@ -158,7 +160,8 @@ class StringInference:
         if self._has_values and self._candidates and not is_ambiguous:
             return self._candidates[0]._replace(notation=notation)
         if self._has_values and (kind := self._number_type()) != JSON:
-            return Reading(_narrow(kind) if self._rules.is_for_analysis else with_room(kind), notation=notation)
+            kind = _narrow(kind) if self._rules.is_for_analysis else with_room(kind)
+            return Reading(kind, notation=notation, version=self.version)
         return Reading(pa.string())
 
 

@@ -15,6 +15,8 @@ MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "#na", "<na>", "nat", "null
 """What stands for a missing number, boolean or time, in lower case. `\\N` is PostgreSQL's and MySQL's."""
 MISSING_OR_NAN: Final = MISSING | {"nan", "-nan"}
 """Where no type is given. pandas and NumPy write NaN for a missing number, which would be greater than all others."""
+EMPTY: Final = frozenset({""})
+"""In exports up to release 0.16.0, inference has turned the empty strings of text into nulls too."""
 
 BOOLEANS: Final = {"true": True, "t": True, "yes": True, "false": False, "f": False, "no": False}
 """The words that DuckDB's `read_csv` takes for booleans."""
@@ -42,12 +44,16 @@ class Reading(NamedTuple):
         iso_order: For dates that match `YEAR_LAST`, its groups in the order of ISO 8601.
         notation: How the strings spell numbers and times.
         source: What the values are decoded as: strings, JSON text, or doubles that are amounts.
+        missing: The words that are null although the type is string.
+        version: A string such as `1.10`, if the numbers may be versions.
     """
 
     type: pa.DataType
     iso_order: str = ""
     notation: Notation = Notation()
     source: pa.DataType = pa.string()
+    missing: frozenset[str] = frozenset()
+    version: str | None = None
 
     def of(self, values: pa.Array) -> pa.Array:
         """Convert values. In text, a word such as NA is a value, as for Namibia. Raises `ArrowInvalid`."""
@@ -55,7 +61,7 @@ class Reading(NamedTuple):
             return cents_of(values).cast(pa.int64()).cast(pa.decimal128(19)).view(self.type)
         texts = values if self.source == pa.string() else unquoted(values)
         if self.type == pa.string():
-            return pc.if_else(pc.equal(texts, ""), None, texts)
+            return pc.if_else(nulled(texts, self.missing).is_null(), None, texts) if self.missing else texts
         return self.parsed(self.notation.all_usual(nulled(texts, MISSING_OR_NAN), self.type))
 
     def parsed(self, texts: pa.Array) -> pa.Array:

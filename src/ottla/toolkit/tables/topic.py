@@ -98,6 +98,8 @@ class TopicTable:
     def to_parquet(self, path: str | os.PathLike[str]) -> int:
         """Write a Parquet file, with the topic and its offsets as JSON in the metadata entry `ottla`.
 
+        Unlike the table, the file also has the receipts of a replay, so that a reload makes no dead letter due again.
+
         Args:
             path: The file. It appears, or is replaced, only once it is complete.
 
@@ -128,7 +130,7 @@ class TopicTable:
         absent_names = AbsentNames(path for path in scan.possible_maps() if path[0] != "_key")  # keys keep their bytes
         rows = 0
         with parquet_writer(path, file_schema) as writer:
-            for batch in scan.batches(schema, raw, absent_names):
+            for batch in scan.batches(schema, raw, absent_names, keeps_receipts=True):
                 checks = [checks_of(batch, part, has_fields=scan.has_fields) for part in checked]
                 writer.write_batch(pa.record_batch([*self._announced(batch).columns, *checks], file_schema.names))
                 rows += len(batch)
@@ -235,8 +237,8 @@ def read_topic(
         schema: The values' fields as a `pyarrow.Schema`, or their `pyarrow.DataType`, instead of the inferred ones.
         columns: Keep only these columns, in this order. Other fields need not fit.
         types: The types of single fields, such as `{"after.price": "decimal(9,2)"}`, by name or as `pyarrow.DataType`.
-        infer_types: Give each field of strings the number, boolean, date or time type that all its values have. Empty
-            strings are then null, and in such a field so are words like "NA". This reads the range once in advance.
+        infer_types: Give each field of strings the number, boolean, date or time type that all its values have. In such
+            a field, empty strings and words like "NA" are null. This reads the range once in advance.
         decimal_mark: The mark in strings that `types` or `infer_types` reads as numbers. It also allows separators of
             thousands, as in "1.234,50".
         time_format: A format of `datetime.strptime`, or several, for strings that `types` or `infer_types` reads as

@@ -18,7 +18,7 @@ from ottla.toolkit.tables.columns import NO_COLUMN, ReadAs, converted
 from ottla.toolkit.tables.errors import Path, TableError, Unfit
 from ottla.toolkit.tables.formats.json_values import JsonReader
 from ottla.toolkit.tables.printing import json_texts
-from ottla.toolkit.tables.strings import DAY_FIRST, MONTH_FIRST, Reading
+from ottla.toolkit.tables.strings import DAY_FIRST, EMPTY, MONTH_FIRST, Reading
 
 
 def error_explains_row(error: str, part: str, stored: Any, row: Any, kind: pa.DataType) -> bool:
@@ -70,7 +70,7 @@ def _possible_cells(text: str, kind: pa.DataType) -> frozenset[str]:
     with suppress(ValueError, TableError, pa.ArrowException):
         cells += json_texts(JsonReader().read([text.encode()], ReadAs(kind, given=frozenset({()}))))
     if isinstance(value := load_value(text), str):
-        for reading in (Reading(kind), DAY_FIRST, MONTH_FIRST):
+        for reading in (Reading(kind, missing=EMPTY), DAY_FIRST, MONTH_FIRST):
             if reading.type == kind:
                 with suppress(ValueError, pa.ArrowException):
                     cells += json_texts(reading.of(pa.array([value])))

@@ -6,13 +6,16 @@ from contextlib import suppress
 from typing import Final
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyarrow import types
 
 from ottla.toolkit.tables.choosing import type_option
 from ottla.toolkit.tables.columns import JSON, values_at
 from ottla.toolkit.tables.doubtful_text import DoubtfulText
 from ottla.toolkit.tables.errors import Path, RecordMismatch
-from ottla.toolkit.tables.queries.stops import advice_on_json, listed
+from ottla.toolkit.tables.queries.conversions import Conversions
+from ottla.toolkit.tables.queries.plan import Use
+from ottla.toolkit.tables.queries.stops import advice_on_json, listed, use_notations
 from ottla.toolkit.tables.queries.words import Words
 from ottla.toolkit.tables.scan import TopicScan
 
@@ -25,69 +28,77 @@ _HINTS: Final = {
 _NEEDS_MAP: Final = re.compile(r"\bMAP|map_|unnamed structs|Could not find key|must be a constant expression")
 """DuckDB's errors for a map's function on a struct, and for a key that a struct lacks or that the query computes."""
 _OVERFLOW: Final = re.compile(r"Overflow|Needed scale|Could not cast value .* to DECIMAL|Casting value .* out of range")
-_NAMES_OF_TYPES: Final = (
-    (types.is_integer, "BIGINT|INT64"),
-    (types.is_decimal, "DECIMAL"),
-    (types.is_floating, "DOUBLE"),
-    (types.is_boolean, "BOOL"),
-    (types.is_temporal, "DATE|TIME|(date|time|timestamp) field"),
-)
+_WRONG_TYPE: Final = re.compile(r"convert string|invalid \w+ field|No function matches|Cannot (compare|mix)|VARCHAR")
 
 
-def explained(error: str, scans: Iterable[TopicScan], words: Words) -> str:
-    """Return one line. DuckDB does not say which field is at fault, so the hints name each that may be."""
-    problem = " ".join(_DETAILS.split(error)[0].split())
-    needs_map = _NEEDS_MAP.search(error.partition("\n\nLINE ")[0]) is not None
-    hints = [hint for sign, hint in _HINTS.items() if sign in problem]
-    hints += [hint for scan in scans for hint in _hints_for(problem, scan, words, needs_map=needs_map)]
-    return " ".join([problem, *(f"({hint})" for hint in dict.fromkeys(hints))])
+class Refusal:
+    """An error of DuckDB, and the fields of one topic that are at fault."""
+
+    def __init__(self, error: str, topic: str, scan: TopicScan, conversions: Conversions) -> None:
+        self._error, self._topic, self._scan, self._conversions = error, topic, scan, conversions
+        self._problem = _shortened(error)
+        self._texts = self._texts_at_fault() if scan.options.infers and _WRONG_TYPE.search(self._problem) else {}
+
+    def _having(self, use: Use, paths: Iterable[Path]) -> list[Path]:
+        """Return those fields that have one of these uses, or that DuckDB has refused as text."""
+        conversions, fields = self._conversions, [(self._topic, path) for path in paths]
+        return [field[1] for field in fields if conversions.uses[field] & use or conversions.is_refused(field)]
+
+    def _texts_at_fault(self) -> dict[Path, DoubtfulText]:
+        """DuckDB refuses `sum(rate)` before it reads a row, so read them. If a cast has failed, it quotes the cell."""
+        texts = self._scan.paths_of(pa.string())
+        at_fault = set(self._having(Use(0), texts)) if "VARCHAR" in self._problem else set()
+        watched = {path: DoubtfulText(self._scan, path) for path in self._having(Use.EQUALS_NUMBER | Use.CAST, texts)}
+        quoted = pa.array([cell for _, cell in re.findall(r"""(['"])(.*?)\1""", self._error)], pa.string())
+        with suppress(RecordMismatch):  # the query's own error comes first
+            for rows in self._scan.batches() if watched else ():
+                for path, text in watched.items():
+                    text.add(cells := values_at(rows[path[0]], path[1:]))
+                    if pc.is_in(cells, quoted).true_count:
+                        at_fault.add(path)
+        return {path: text for path, text in watched.items() if path in at_fault}
+
+    def use_notations(self) -> bool:
+        """Convert the fields at fault that only one notation can read, and return whether there were any."""
+        return use_notations(self._scan, self._texts)
+
+    def hints(self, words: Words) -> Iterator[str]:
+        scan, problem = self._scan, self._problem
+        json_texts, texts = (self._having(Use.OTHER | Use.CAST, scan.paths_of(kind)) for kind in (JSON, pa.string()))
+        objects = [path for path in scan.possible_maps() if words.has(path[-1])]
+        if objects and _NEEDS_MAP.search(self._error.partition("\n\nLINE ")[0]):
+            innermost = [path for path in objects if not any(other[:-1] == path for other in objects)]
+            yield f"To read an object as a map, in which each row has its own keys, add {_option(innermost, 'map')}"
+        elif json_texts and ("JSON" in problem or "Failed to cast value" in problem):
+            yield advice_on_json(json_texts, scan.topic)
+        elif texts and "JSON" in problem:
+            yield f"To read a field of strings as JSON, add {_option(texts, 'json')}"
+        elif _OVERFLOW.search(problem):
+            is_at_fault = types.is_decimal if "DECIMAL" in problem else types.is_integer
+            exact = [path for path, one in scan.inferred.items() if is_at_fault(one.type)]
+            if paths := self._having(Use(0), exact):
+                yield f"To calculate with rounded numbers, add {_option(paths, 'double')}"
+        elif not self._texts and _WRONG_TYPE.search(problem) and self._having(Use(0), scan.inferred):
+            yield "If a field of numbers or times must also be text, cast it there, as in NAME::varchar"
+        for path, text in self._texts.items():
+            if text.is_doubtful:
+                yield f"{listed([path])} is text because {text.explanation()}"
+            elif text.are_codes:
+                option = type_option(path, "bigint")
+                yield f"{listed([path])} is text because it may hold codes; for numbers, add {option}"
 
 
-def _hints_for(problem: str, scan: TopicScan, words: Words, *, needs_map: bool) -> Iterator[str]:
-    def named(paths: Iterable[Path]) -> list[Path]:
-        return [path for path in paths if words.has(path[-1])]
-
-    texts, json_texts = named(scan.paths_of(pa.string())), named(scan.paths_of(JSON))
-    inferred = {path: scan.inferred[path] for path in named(scan.inferred) if path not in texts}
-    if needs_map and (paths := named(scan.possible_maps())):
-        innermost = [path for path in paths if not any(other[:-1] == path for other in paths)]
-        yield f"To read an object as a map, in which each row has its own keys, add {_options(innermost, 'map')}"
-    elif json_texts and ("JSON" in problem or "Failed to cast value" in problem):
-        yield advice_on_json(json_texts, scan.topic)
-    elif texts and "JSON" in problem:
-        yield f"{listed(texts[:1])} holds strings; {_options(texts[:1], 'json')} reads it as JSON"
-    elif _OVERFLOW.search(problem):
-        if paths := [path for path, one in inferred.items() if types.is_decimal(one.type) or one.type == pa.int64()]:
-            yield f"To calculate with rounded numbers, add {_options(paths, 'double')}"
-    else:
-        needs_text = "VARCHAR" in problem or "convert string" in problem
-        doubts = list(_doubts_about(texts, scan)) if needs_text else []
-        paths = [path for path, one in inferred.items() if _is_named_in(problem, one.type)]
-        if not paths and needs_text and not doubts:
-            paths = list(inferred)
-        yield from doubts
-        if paths:
-            options = " or ".join(type_option(path, "string") for path in paths)
-            yield f"The values gave {listed(paths)} a type; for text, add {options}"
+def explained(error: str, refusals: Iterable[Refusal], words: Words) -> str:
+    """Return one line."""
+    hints = [hint for sign, hint in _HINTS.items() if sign in _shortened(error)]
+    hints += [hint for refusal in refusals for hint in refusal.hints(words)]
+    return " ".join([_shortened(error), *(f"({hint})" for hint in dict.fromkeys(hints))])
 
 
-def _is_named_in(problem: str, kind: pa.DataType) -> bool:
-    return any(is_kind(kind) and re.search(names, problem) for is_kind, names in _NAMES_OF_TYPES)
+def _shortened(error: str) -> str:
+    return " ".join(_DETAILS.split(error)[0].split())
 
 
-def _doubts_about(paths: list[Path], scan: TopicScan) -> Iterator[str]:
-    """DuckDB refuses `sum(rate)` before it reads a row, so read them to see why the field is text."""
-    texts = {path: DoubtfulText(path, scan.options.rules) for path in paths if scan.options.infers}
-    with suppress(RecordMismatch):  # the query's own error comes first
-        for rows in scan.batches() if texts else ():
-            for path, text in texts.items():
-                text.add(values_at(rows[path[0]], path[1:]))
-    for path, text in texts.items():
-        if text.is_doubtful:
-            yield f"{listed([path])} is text because {text.explanation()}"
-        elif text.are_codes:
-            yield f"{listed([path])} is text because it may hold codes; for numbers, add {_options([path], 'bigint')}"
-
-
-def _options(paths: list[Path], kind: str) -> str:
-    return " ".join(type_option(path, kind) for path in paths)
+def _option(candidates: list[Path], kind: str) -> str:
+    """DuckDB does not say which of several fields is at fault, so only a single candidate is named."""
+    return type_option(candidates[0] if len(candidates) == 1 else ("NAME",), kind)

@@ -7,7 +7,6 @@ the query runs again. So the result waits in a file until it is complete, and no
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from itertools import count
 from tempfile import SpooledTemporaryFile
 from threading import Lock
@@ -18,12 +17,15 @@ import pyarrow as pa
 from pyarrow import types
 
 from ottla.common.inputs.doubts import doubt
+from ottla.toolkit.tables.choosing import type_option
 from ottla.toolkit.tables.columns import JSON, NO_FIELDS, replaced
-from ottla.toolkit.tables.errors import Path, RecordMismatch, TableError
-from ottla.toolkit.tables.queries.refusals import explained
-from ottla.toolkit.tables.queries.rounding import rounds_decimals
-from ottla.toolkit.tables.queries.statements import check_is_query, mentions
-from ottla.toolkit.tables.queries.stops import Stops
+from ottla.toolkit.tables.errors import RecordMismatch, TableError
+from ottla.toolkit.tables.queries.conversions import Conversions
+from ottla.toolkit.tables.queries.planner import Planner
+from ottla.toolkit.tables.queries.refusals import Refusal, explained
+from ottla.toolkit.tables.queries.rounding import INTERPOLATES, rounding_in
+from ottla.toolkit.tables.queries.statements import checked_query, quoted
+from ottla.toolkit.tables.queries.stops import Stops, listed
 from ottla.toolkit.tables.queries.topics import QueryTopics
 from ottla.toolkit.tables.queries.words import Words
 from ottla.toolkit.tables.scan import TopicScan, TypesChanged
@@ -41,8 +43,6 @@ _MISSING_TABLE: Final = re.compile(r"Table with name ([\w.-]+) does not exist!")
 """DuckDB's list of a query's tables fails on `JOIN ... USING`, so its errors say which ones to add."""
 _CIRCULAR_CTE: Final = re.compile(r'Circular reference to CTE "([\w.-]+)"')
 """The error for a missing table whose name a CTE reuses, as in `WITH orders AS (FROM orders)`."""
-_TABLE_IN_TREE: Final = re.compile(r'(?:"schema_name":"([^"]+)",)?"table_name":"([^"]+)"')
-_NEEDS_TEXT: Final = re.compile(r"when casting from source column|Cannot compare values of type")
 _STRING: Final = re.compile(r"(?<!\[)'[^']*'")
 """A constant, unless it names a field, as in `trade['E']`."""
 _AS_TEXT: Final = ("uhugeint", "bignum", "bit", "time with time zone", "variant")
@@ -55,7 +55,7 @@ class _Refusal(Exception):
 
 @contextmanager
 def query(
-    text: str, topics: QueryTopics, named: Iterable[str], scratch: str
+    text: str, topics: QueryTopics, named: Iterable[str], scratch: str, *, is_for_workbook: bool = False
 ) -> Iterator[tuple[pa.Schema, Iterator[pa.RecordBatch]]]:
     """Run a query to its end, and provide its columns and rows. Raises `TableError`, or the errors of a scan.
 
@@ -64,14 +64,12 @@ def query(
         topics: Opens the topics that it names.
         named: Topics that DuckDB would take for something else, such as `events.json`.
         scratch: A directory for what does not fit into memory.
+        is_for_workbook: Whether to convert the fields that are only printed too, so that Excel can add them up.
     """
-    words = Words(text)
-    if words.interpolates:  # DuckDB cuts the median of the decimals 1.5 and 2.0 to 1.7
-        topics.options = replace(topics.options, prefers_decimals=False)
     while True:
         with SpooledTemporaryFile(RESULT_BYTES, dir=scratch) as result:
-            attempt = _Attempt(text, words, topics, scratch)
-            if (schema := attempt.run(named, result)) is not None:
+            attempt = _Attempt(text, topics, scratch, is_for_workbook)
+            if (schema := attempt.run(set(named), result)) is not None:
                 attempt.report_doubts()
                 result.seek(0)
                 yield schema, (_viewed_as(batch, schema) for batch in pa.ipc.open_stream(result))
@@ -81,18 +79,22 @@ def query(
 class _Attempt:
     """One run of a query, with the columns that the scans have now."""
 
-    def __init__(self, text: str, words: Words, topics: QueryTopics, scratch: str) -> None:
-        self._text, self._words, self._topics, self._scratch = text, words, topics, scratch
+    def __init__(self, text: str, topics: QueryTopics, scratch: str, is_for_workbook: bool) -> None:
+        self._text, self._words, self._topics, self._scratch = text, Words(text), topics, scratch
+        self._is_for_workbook = is_for_workbook
+        self._opened: dict[str, TopicScan] = {}
         self._streams: dict[str, _Stream] = {}
         self._errors: list[Exception] = []
+        self._conversions: Conversions | None = None
+        self._problems: list[str] = []
 
     @property
     def _scans(self) -> list[TopicScan]:
         """In the order in which the query names them."""
-        names = sorted(self._streams, key=lambda name: self._words.position_of(name) or len(self._text))
-        return [self._streams[name].scan for name in names]
+        names = sorted(self._opened, key=lambda name: self._words.position_of(name) or len(self._text))
+        return [self._opened[name] for name in names]
 
-    def run(self, named: Iterable[str], result: Any) -> pa.Schema | None:
+    def run(self, named: set[str], result: Any) -> pa.Schema | None:
         """Write the rows to a file and return their columns, or None if the query must run again."""
         try:
             schema = self._execute(named, result)
@@ -100,19 +102,23 @@ class _Attempt:
             change.apply()
             return None
         except RecordMismatch as error:
-            if error.topic in self._streams and self._streams[error.topic].scan.look_further():
+            if error.topic in self._opened and self._opened[error.topic].look_further():
                 return None
             raise
-        except _Refusal as refusal:
-            texts = [path for scan in self._scans for path in scan.paths_of(pa.string())]
-            if self._change_columns(self._scans) or (_NEEDS_TEXT.search(str(refusal)) and self._join_as_text(texts)):
+        except _Refusal as error:
+            if self._change_columns(self._scans):
                 return None
-            raise TableError(explained(str(refusal), self._scans, self._words)) from None
-        if self._join_as_text(path for stream in self._streams.values() for path in stream.stops.joined_codes):
-            return None
+            conversions = self._conversions
+            refusals = [Refusal(str(error), *each, conversions) for each in self._opened.items()] if conversions else []
+            if any([refusal.use_notations() for refusal in refusals]):
+                return None
+            raise TableError(explained(str(error), refusals, self._words)) from None
+        if schema is None or not self._words.reads_rows:
+            return schema
         # DuckDB answers without a read if a type rules out every row, as it does for a field that is always null.
         unread = [stream.scan for stream in self._streams.values() if not stream.was_read]
-        return None if schema is None or (self._words.reads_rows and self._change_columns(unread)) else schema
+        has_changed = self._change_columns(unread) or any([one.stops.use_notations() for one in self._streams.values()])
+        return None if has_changed else schema
 
     def _change_columns(self, scans: list[TopicScan]) -> bool:
         """Try the ways to better columns in turn, and return whether one has changed any."""
@@ -122,22 +128,6 @@ class _Attempt:
             or any([scan.infer_from_all() for scan in scans])
         )
 
-    def _join_as_text(self, texts: Iterable[Path]) -> bool:
-        """Keep as text the fields that the query joins with these fields of text, and return whether there are any.
-
-        Ids may all be numbers while a key is `guest` or `007`. DuckDB would fail at `guest`, and join 7 with `007`.
-        """
-        names = {name for path in texts for name in self._words.joined_with(path[-1])}
-        return any([scan.keep_as_text(names) for scan in self._scans])
-
-    def _prefer_doubles(self, database: Any) -> bool:
-        """Give up the inferred decimals if DuckDB would round them, and return whether that has changed a column."""
-        scans = [scan for scan in self._scans if any(types.is_decimal(one.type) for one in scan.inferred.values())]
-        if not scans or not self._words.reads_rows:
-            return False
-        tables = {name: stream.schema for name, stream in self._streams.items()}
-        return rounds_decimals(database, self._text, tables) and any([scan.prefer_doubles() for scan in scans])
-
     def _unknown_names(self) -> list[str]:
         """The options apply to all topics of the query, so a field that they name need be in only one of them."""
         scans = self._scans
@@ -145,49 +135,53 @@ class _Attempt:
             name for scan in scans[:1] for name in scan.unknown_names if all(name in s.unknown_names for s in scans)
         ]
 
-    def _execute(self, named: Iterable[str], result: Any) -> pa.Schema | None:
+    def _execute(self, named: set[str], result: Any) -> pa.Schema | None:
         try:
             with duckdb.connect(config={**_SETTINGS, "temp_directory": self._scratch}) as database:
                 database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false; SET lock_configuration = true")
-                check_is_query(database, self._text)
-                relation = _without_lossy_types(self._bind(database, named))
-                if self._topics.settle(self._streams) or self._prefer_doubles(database):
+                relation, conversions = self._bind(database, named)
+                if self._topics.settle(self._opened) or self._check_plan(conversions):
                     return None
                 if unknown := self._unknown_names():
-                    listed = self._scans[0].listed_names
-                    raise _Refusal(f"no topic of the query has a field {unknown[0]!r}; the first has {listed}")
+                    known = self._scans[0].listed_names
+                    raise _Refusal(f"no topic of the query has a field {unknown[0]!r}; the first has {known}")
                 names, kinds = relation.columns, relation.types
                 exported = _write_rows(relation, result)
         except (duckdb.Error, pa.ArrowException, OSError) as error:  # Arrow reports a stream's error as the last two
             raise self._errors[0] if self._errors else _Refusal(str(error)) from None
         return pa.schema(zip(names, map(_with_json, exported, kinds, strict=False), strict=True))
 
-    def _bind(self, database: Any, named: Iterable[str]) -> Any:
+    def _bind(self, database: Any, named: set[str]) -> tuple[Any, Conversions]:
         """Return the query as a relation. Each table that DuckDB does not find is opened as a topic."""
-        ((tree,),) = database.execute("SELECT json_serialize_sql(?, skip_empty := true)", [self._text]).fetchall()
-        tables = _TABLE_IN_TREE.findall(tree)
-        self._topics.expect(has_log=len(set(tables)) != 1)
-
-        def register(name: str) -> None:
-            scan = self._topics.scan(name)
-            if any(mentions(self._text, path[-1]) for path in scan.open_paths):
-                scan.resolve()
-            self._streams[name] = _Stream(scan, self._words, self._errors)
-            database.register(name, self._streams[name])
-
-        for name in set(named):
-            register(name)
+        planner = Planner(database.cursor(), checked_query(database, self._text), named)
+        self._topics.expect(has_log=len(set(planner.tables)) != 1)
+        missing = named
         while True:
+            for name in missing:
+                scan = self._opened[name] = self._topics.scan(name)
+                if any(self._words.has(path[-1]) for path in scan.open_paths):
+                    scan.resolve()
+                planner.add(name, columns := _columns_of(scan), pa.schema(_for_duckdb(columns, {})))
+            conversions = self._conversions = Conversions(planner, self._opened, self._words)
+            if missing := self._missing_in(conversions.plan.error):
+                continue
+            conversions.choose(converts_printed=self._is_for_workbook)
+            for name, scan in self._opened.items():
+                self._streams[name] = _Stream(scan, Stops(name, scan, self._words, conversions), self._errors)
+                database.register(name, self._streams[name])
             try:
                 relation = database.sql(self._text).select("*")  # which makes repeated column names distinct
                 break
             except (duckdb.CatalogException, duckdb.BinderException) as error:
-                found = _MISSING_TABLE.search(str(error)) or _CIRCULAR_CTE.search(str(error))
-                if found is None or found[1] in self._streams:
-                    raise
-            register(found[1])
-        self._check_table_names(tables)
-        return relation
+                if not (missing := self._missing_in(str(error))):
+                    # Without a plan, all fields were converted. This error may be about one that would have stayed.
+                    raise _Refusal((planner.is_exact and conversions.plan.refusal) or str(error)) from None
+        self._check_table_names(planner.tables)
+        return _without_lossy_types(relation), conversions
+
+    def _missing_in(self, error: str) -> set[str]:
+        found = _MISSING_TABLE.search(error) or _CIRCULAR_CTE.search(error)
+        return {found[1]} - self._opened.keys() if found else set()
 
     def _check_table_names(self, tables: list[tuple[str, str]]) -> None:
         """Refuse names for which DuckDB would read another topic: `Orders` or `main.orders`, and `orders`."""
@@ -198,6 +192,23 @@ class _Attempt:
                 if topic.lower() == name.lower():
                     raise TableError(f"SQL cannot tell {name!r} from the topic {topic!r}; use one spelling in a query")
 
+    def _check_plan(self, conversions: Conversions) -> bool:
+        """Find what DuckDB would round or merge. Return True if inferred decimals have become doubles instead."""
+        if not self._words.reads_rows:
+            return False
+        rounding = rounding_in(conversions.plan)
+        may_round = rounding or (conversions.plan.error and any(map(self._words.has, INTERPOLATES)))
+        if may_round and any([scan.prefer_doubles() for scan in self._scans]):
+            return True
+        self._problems = [f"DuckDB would round {rounding}"] if rounding else []
+        for (topic, path), version in conversions.merged_versions().items():
+            self._problems.append(
+                f"{listed([path])} of {topic!r} may hold versions, such as {version!r}, and the query needs both their "
+                f"spelling and numbers; for numbers, add {type_option(path, 'double')} (for versions, "
+                f"add {type_option(path, 'string')} and cast where you need a number)"
+            )
+        return False
+
     def report_doubts(self) -> None:
         """Report what makes the result wrong, before any of it is printed."""
         without_strings = _STRING.sub("", self._text)
@@ -206,7 +217,7 @@ class _Attempt:
                 if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", without_strings):
                     doubt(f"{topic!r} has fields whose names differ only in case, so {name!r} is {new!r} in SQL")
         streams = self._streams.values() if self._words.reads_rows else ()
-        if problems := [problem for stream in streams for problem in stream.stops.problems()]:
+        if problems := self._problems + [problem for stream in streams for problem in stream.stops.problems()]:
             doubt("; ".join(problems))
 
 
@@ -218,12 +229,11 @@ class _Stream:
         schema: The columns that DuckDB gets.
     """
 
-    def __init__(self, scan: TopicScan, words: Words, errors: list[Exception]) -> None:
-        self.scan, self._errors = scan, errors
+    def __init__(self, scan: TopicScan, stops: Stops, errors: list[Exception]) -> None:
+        self.scan, self.stops, self._errors = scan, stops, errors
         self.renamed: dict[str, str] = {}
-        self.stops = Stops(scan, words)
         self._stops_lock = Lock()  # DuckDB may read a topic twice at the same time
-        self._columns = replaced(pa.struct(scan.schema), {NO_FIELDS: JSON})
+        self._columns = _columns_of(scan)
         self.schema = pa.schema(_for_duckdb(self._columns, self.renamed))
         self.was_read = False
 
@@ -243,6 +253,10 @@ class _Stream:
         except Exception as error:
             self._errors.append(error)
             raise
+
+
+def _columns_of(scan: TopicScan) -> pa.DataType:
+    return replaced(pa.struct(scan.schema), {NO_FIELDS: JSON})
 
 
 def _viewed_as(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
@@ -275,8 +289,7 @@ def _without_lossy_types(relation: Any) -> Any:
     columns = []
     for number, (name, kind) in enumerate(zip(relation.columns, relation.types, strict=True), 1):
         cast = "::VARCHAR" if kind.id in _AS_TEXT else ""
-        escaped = name.replace('"', '""')
-        columns.append(f'#{number}{cast} AS "{escaped}"')
+        columns.append(f"#{number}{cast} AS {quoted(name)}")
     return relation.select(", ".join(columns))
 
 

@@ -16,24 +16,24 @@ _QUERY_START: Final = re.compile(r"select|from|with|(un)?pivot\w*|values|table|d
 """A PIVOT makes any statement one of the type MULTI, also COPY. Other queries are of the type SELECT."""
 
 
-def check_is_query(database: Any, text: str) -> None:
-    """Refuse other statements, among which is INSTALL. EXPLAIN ANALYZE runs its statement, so that is checked too."""
+def checked_query(database: Any, text: str) -> str:
+    """Return a query without its EXPLAIN, which may run it. Refuse other statements, among which is INSTALL."""
     try:
         kinds = [statement.type.name for statement in database.extract_statements(text)]
     except ValueError:  # DuckDB's Python package has no name for some
         kinds = []
     if kinds == ["EXPLAIN"]:
-        check_is_query(database, _explained(text))
-        return
+        return checked_query(database, _explained(text))
     words = " ".join(token for token in tokens_of(text) if token[0] not in "'\"")
     is_query = kinds == ["SELECT"] or (kinds == ["MULTI"] and _QUERY_START.match(words))
     if not is_query or _INNER_COPY.search(words):
         raise TableError("expected one query, such as SELECT, DESCRIBE, SUMMARIZE or PIVOT; topics are only read")
+    return text
 
 
-def mentions(text: str, name: str) -> bool:
-    """Return whether a name occurs anywhere in a query."""
-    return re.search(rf"(?<!\w){re.escape(name)}(?!\w)", text.replace('""', '"'), re.IGNORECASE) is not None
+def quoted(name: str) -> str:
+    """Return a name as SQL spells it."""
+    return '"' + name.replace('"', '""') + '"'
 
 
 def tokens_of(text: str) -> list[str]:

@@ -44,7 +44,7 @@ class QueryTopics:
         options: ScanOptions,
         policies: Mapping[str, bool],
     ) -> None:
-        self.options = options
+        self.options = replace(options, is_for_query=True)
         self._has_log: bool | None = None
         """Whether the query reads a topic that is not compacted."""
         self._open_topic, self._look_up_policy = open_topic, look_up_policy
