@@ -52,6 +52,7 @@ def first_cells(rows):
         ("select arg_max(v, day) from t", '"3.11"'),
         ("select (select v from t where n = 1)", '"3.1"'),
         ("select v from t union all select v from u", '"3.1" "3.11" "3.9" "3.1" "3.25"'),
+        ("select v from t where v like '%9' union all select v from u", '"3.9" "3.1" "3.25"'),
         ("select 'v' || v || name from t", '"v3.1b" "v3.11A" "v3.9"'),
         ("select string_agg(v, ' ' order by n) from t", '"3.1 3.11 3.9"'),
         ("select n from t where v = '3.14' or id in ('007', '42')", "2"),

@@ -16,6 +16,7 @@ from enum import Flag, auto
 from typing import Any, Final
 
 type Node = dict[str, Any]
+type Seen = dict[tuple[int, int], set[str]]
 
 MARK: Final = re.compile(r"ENUM\('(field \d+)")
 """Finds a mark in the text of an error or of a constant."""
@@ -58,7 +59,12 @@ class Use(Flag):
 
 
 class Plan:
-    """Reads the result of `json_serialize_plan`. `written_casts` has the position of each cast in the query's text.
+    """Reads the result of `json_serialize_plan`.
+
+    Args:
+        text: That result.
+        written_casts: The position of each cast in the query's text.
+        seen: The marks that the query's plans have had at each position, as the operand with a certain number.
 
     Attributes:
         nodes: The operators and expressions.
@@ -73,8 +79,8 @@ class Plan:
         refusal: That error as DuckDB would raise it, if the query is at fault.
     """
 
-    def __init__(self, text: str, written_casts: Container[int]) -> None:
-        self._written_casts = written_casts
+    def __init__(self, text: str, written_casts: Container[int], seen: Seen) -> None:
+        self._written_casts, self._seen = written_casts, seen
         self.nodes: list[Node] = []
         self.uses: dict[str, Use] = defaultdict(lambda: Use(0))
         self.equalities: list[set[str]] = []
@@ -120,7 +126,9 @@ class Plan:
             self.uses[mark] |= Use.OTHER
         for position, (key, operand) in enumerate(operands):
             inner = self._uncast(operand)
-            marks = _marks_of(inner)
+            marks = self._own_marks(_marks_of(inner), node, position)
+            if not marks and inner.get("return_type", {}).get("id") != "VARCHAR":
+                continue
             if marks and _EQUALS.fullmatch(name):
                 use = self._equality(node, marks, [self._uncast(one) for _, one in operands if one is not operand])
             else:
@@ -132,6 +140,15 @@ class Plan:
             if _EXTRACTS_TEXT.fullmatch(name_of(inner)) and Use.CAST not in use:
                 path = _constant_text(inner["children"][1]) or ""
                 self.extracted[path] = self.extracted.get(path) or bool(_EQUALS.fullmatch(name))
+
+    def _own_marks(self, marks: set[str], node: Node, position: int) -> set[str]:
+        """Fields that meet in a `union` share their marks. But a use before the union is only that of one field."""
+        if not (marks and node.get("query_location_length")):
+            return marks
+        seen = self._seen.setdefault((node["query_location"], position), set())
+        if len(marks) == 1:
+            seen |= marks
+        return marks & seen or marks
 
     def _equality(self, node: Node, marks: set[str], others: list[Node]) -> Use:
         use = Use.GROUP if "comparison" in node else Use(0)  # a join, like a group, gathers equal values

@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from ottla.toolkit.tables.columns import leaves_of
 from ottla.toolkit.tables.errors import Path
-from ottla.toolkit.tables.queries.plan import Node, Plan
+from ottla.toolkit.tables.queries.plan import Node, Plan, Seen
 from ottla.toolkit.tables.queries.statements import quoted
 
 type Field = tuple[str, Path]
@@ -45,6 +45,7 @@ class Planner:
         self.database, self._text = database, text
         self._tables: dict[str, list[tuple[pa.Field, str, Any]]] = {}
         self._size = self._spent = 0
+        self._seen: Seen = {}
         self._latest: tuple[Mapping[Field, str], Plan] | None = None
         if not (nodes := self._parsed()):  # a PIVOT cannot be planned until it knows the values that become columns
             self._text = _PIVOT.sub(lambda found: found[1] + _END_OF_ITEM.sub(" IN ('0') ", found[2]), text)
@@ -73,7 +74,8 @@ class Planner:
         """Add a topic's columns, whose `schema` has their names and types for DuckDB."""
         table = self.database.from_arrow(pa.RecordBatchReader.from_batches(schema, []))
         self._tables[topic] = list(zip(columns, table.columns, table.types, strict=True))
-        self._size, self._latest = self._size + len(list(leaves_of(columns))), None
+        self._size += len(list(leaves_of(columns)))
+        self._latest, self._seen = None, {}  # the fields get new marks
 
     @property
     def is_spent(self) -> bool:
@@ -90,7 +92,7 @@ class Planner:
             self.database.execute(f"CREATE OR REPLACE TEMPORARY TABLE {quoted(topic)} {_members(columns, (), own)}")
         request = "SELECT json_serialize_plan(?, skip_null := true)"
         ((text,),) = self.database.execute(request, [self._text]).fetchall()
-        self._latest = types, Plan(text, self._written_casts)
+        self._latest = types, Plan(text, self._written_casts, self._seen)
         return self._latest[1]
 
 
