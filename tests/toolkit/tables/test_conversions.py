@@ -114,6 +114,7 @@ def test_any_other_use_converts_a_field(ask, warned, text, expected):
         "select sum(w) from t where w = '3.1'",
         "select 'v' || w from t order by w",
         "select count(*) from t join u on t.w = u.v",
+        "select count(distinct w) over (), max(w) over () from t",
     ],
 )
 def test_versions_are_not_merged_by_a_query_that_needs_their_numbers(ask, warned, text):

@@ -141,6 +141,10 @@ def test_rounding_is_also_found_beside_fields_without_a_type(ask):
         ("sum(x) - 3.8", "0"),
         ("median(x)", "0.85"),
         ("quantile_cont(x, 0.875)", "1.8125"),
+        ("quantile_cont(x, [0.875])[1]", "1.8125"),
+        ("percentile_cont(0.875) within group (order by x)", "1.8125"),
+        ("distinct quantile_cont(x, 0.875) over ()", "1.8125"),
+        ("list_median(list(x) filter (x > 1)) - 1.5", "0.25"),
         ("min(case when x < 1 then 0.125 else x end)", "0.125"),
     ],
 )

@@ -177,7 +177,8 @@ def _use_by(node: Node, key: str, position: int, *, is_cast: bool) -> Use:
         return Use.TEXT if is_text else Use.CAST
     if _CONCATENATES.fullmatch(name):
         return Use.TEXT
-    grouping = Use.GROUP if node.get("aggregate_type") == "DISTINCT" or name in ("mode", "histogram") else Use(0)
+    is_distinct = node.get("aggregate_type") == "DISTINCT" or node.get("distinct")  # the latter in a window
+    grouping = Use.GROUP if is_distinct or name in ("mode", "histogram") else Use(0)
     if _COUNTS.fullmatch(name):
         return Use.COUNT | grouping
     if _ORDERS.fullmatch(name) or (_PICKS.fullmatch(name) and position == 1):

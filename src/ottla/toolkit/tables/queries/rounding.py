@@ -23,6 +23,7 @@ def rounding_in(plan: Plan) -> str | None:
     """Return what DuckDB would round, and how to prevent that."""
     for node in plan.nodes:
         target = node.get("return_type", {})
+        target = target.get("type_info", {}).get("child_type", target)  # several quantiles are a list
         if target.get("id") != "DECIMAL":
             continue
         if name_of(node) in INTERPOLATES:
