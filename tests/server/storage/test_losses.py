@@ -309,6 +309,16 @@ def compacted():
     return log
 
 
+def test_a_segment_that_compaction_has_written_is_listed_before_the_next_checkpoint():
+    log = compacted()
+    original = measure_segments(log.disk, log.directory)
+    while measure_segments(log.disk, log.directory) == original:
+        log.advance(1)
+    *inactive, _ = measure_segments(log.disk, log.directory).items()
+    listed = read_inventory(log.disk, log.directory).segments
+    assert [(one.base_offset, one.size_bytes) for one in listed] == [one for one in inactive if one[1]]
+
+
 def test_the_gaps_of_compaction_are_no_loss_after_it_is_turned_off_but_a_missing_segment_is():
     log = compacted()
     run_for(log, 6)

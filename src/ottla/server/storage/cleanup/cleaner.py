@@ -310,6 +310,7 @@ class Cleaner:
     def _on_swapped(self, current: _CompactionPass, group: CleanedGroup, completion: SwapCompletion) -> None:
         current.group = None
         current.log.end_swap()
+        current.log.flush_rolled()  # the flush lists the new segment, whose loss would go unnoticed until then
         self._deletions.add(completion.deleted, self._delete_delay_ms(current.log))
         group.segment.file.release()
         if self._is_deleted(current):
