@@ -19,7 +19,7 @@ def test_kafka_reads_past_the_gap_and_keeps_the_saved_bytes(tmp_path):
         broker.stop()
     segment = broker.data / "t-0" / f"{0:020}.log"
     segment.write_bytes(segment.read_bytes().replace(b"value-1", b"corrupt"))
-    subprocess.run([*OTTLA, "storage", "repair", broker.data], check=True)
+    assert subprocess.run([*OTTLA, "storage", "repair", broker.data], check=False).returncode == 1
     (broker.data / ".kafka_cleanshutdown").unlink()  # so that Kafka validates the log
 
     kafka.data = broker.data

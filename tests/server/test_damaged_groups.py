@@ -187,7 +187,7 @@ def test_a_repaired_partition_keeps_the_commits_after_the_corruption(tmp_path: P
     asyncio.run(fill(tmp_path))
     damage(tmp_path / "__consumer_offsets-2" / f"{0:020d}.log")
     told = CliRunner().invoke(cli, ["storage", "repair", str(tmp_path)])
-    assert told.exit_code == 0, told.output
+    assert told.exit_code == 1, told.output
 
     async def use() -> None:
         async with running_broker({**SETTINGS, "log.dirs": str(tmp_path)}) as running:

@@ -211,7 +211,7 @@ def test_a_missing_segment_can_be_put_back_after_a_plain_repair(data):
 
 def test_a_repaired_log_is_not_reported_as_incomplete(data):
     os.truncate(data / f"t-0/{2:020d}.log", 80)
-    assert CliRunner().invoke(cli, ["storage", "repair", str(data)]).exit_code == 0
+    assert CliRunner().invoke(cli, ["storage", "repair", str(data)]).exit_code == 1
     assert problems(data) == []
 
 

@@ -73,14 +73,18 @@ class Machine:
         self._world.device.has_failed_sync = False
         self.starts += 1
         verdict, saved = verify(self._world, self.disk), saved_files(self.disk)
-        self.process = Process(self._world.loop)
         try:
-            await self.process.run(self._serve())
+            await self.start_unchecked()
         except (StartError, PowerCut) as error:
             self.kill()
             return error
         compare_verdicts(verdict, self.logs, self.disk, saved, has_lost_files=self.has_lost_files)
         return None
+
+    async def start_unchecked(self):
+        """Start the broker without asking `verify` first. Raises `StartError`, `PowerCut`."""
+        self.process = Process(self._world.loop)
+        await self.process.run(self._serve())
 
     async def _serve(self):
         world, process = self._world, self.process

@@ -94,7 +94,7 @@ def verify(directories: list[str], as_json: bool) -> None:
         survey = _survey(filesystem, directories)
         is_online = any(_is_online_backup(filesystem, directory) for directory in directories)
         verdict = Verifier(survey, start_progress(size_of_segments(survey)), is_online).verify_all()
-    for remark in verdict.remarks:
+    for remark in verdict.remarks + verdict.doubts:
         say(f"remark: {remark.path}: {remark.problem}")
     _print_findings(verdict.findings, as_json)
     say(f"{count_text(count, 'partition')} read, {count_text(len(verdict.findings), 'finding')}")
@@ -132,11 +132,11 @@ def repair(
     """Put lost records back from a backup, or remove corrupt batches. All other records keep their offsets.
 
     If the broker has several directories, list them all, as DIR,DIR. Try --from-backup first. It never replaces an
-    intact record, and exits 1 if anything is still lost.
+    intact record, and exits 1 if anything may still be lost.
 
-    Without that option, the command gives up the corrupt batches. It lists their offsets, and saves their bytes in
-    *.removed files beside the segments. A transaction that may have lost its marker is aborted. The metadata log is the
-    only record of the topics, so it is truncated only with --cut-metadata; otherwise the command exits 1.
+    Without that option, the command gives up the corrupt batches, and then exits 1. It lists their offsets, and saves
+    their bytes in *.removed files beside the segments. A transaction that may have lost its marker is aborted. The
+    metadata log is the only record of the topics, so it is truncated only with --cut-metadata.
 
     Both kinds of repair rebuild indexes, and apply the ottla-journal.*.unapplied files where their records fit.
     """
@@ -173,19 +173,21 @@ def _repair_from_backup(
         outcome = work.run(start_progress)
     refusals = [one._replace(problem=f"not mended: {one.problem}") for one in outcome.refusals]
     problems = refusals + outcome.remaining if outcome.remaining else []  # a torn tail needs no backup
+    problems += dict.fromkeys(outcome.doubts)
     if as_json:
         rows = [(one, True) for one in outcome.mended] + [(one, False) for one in problems]
         print_json([{**finding._asdict(), "is_mended": is_mended} for finding, is_mended in rows])
     else:
         _print_findings(outcome.mended + problems, as_json=False)
     summary = f"{count_text(len(outcome.mended), 'file')} {'would be mended' if dry_run else 'mended'}"
-    if not outcome.remaining:
+    if outcome.is_whole:
         say(f"{summary}, and nothing is lost")
         sys.exit(0)
-    say_error(
-        f"{summary}, with {count_text(len(outcome.remaining), 'finding')} left; try another backup, or see "
-        "docs/operations/repair.md"
-    )
+    if outcome.remaining:
+        summary += f", with {count_text(len(outcome.remaining), 'finding')} left; try another backup, or see"
+    else:
+        summary += ", but something may be lost that this backup cannot put back; see"
+    say_error(f"{summary} docs/operations/repair.md")
     sys.exit(1)
 
 

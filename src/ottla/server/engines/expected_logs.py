@@ -39,7 +39,7 @@ def read_metadata(filesystem: FileSystem, path: str) -> MetadataState | None:
 
 
 def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None:
-    """Returns None if the log directory's metadata is absent or unreadable."""
+    """Returns None if the log directory's metadata is absent or unreadable. Raises `DirectoryError` for a wrong id."""
     state = read_metadata(filesystem, path)
     if state is None:
         return None
@@ -47,6 +47,8 @@ def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None
     assert meta is not None
     registration = state.broker(meta.node_id)
     if registration is None:
+        if any(state.brokers()) and LocalLogDirectory(filesystem, path).partitions():
+            raise DirectoryError(f"has node.id={meta.node_id}, but the cluster metadata has no such broker")
         return None
     stored_settings = required_settings(read_retention(filesystem, path))  # of the properties file, such as the policy
     static = dict(line.partition("=")[::2] for line in stored_settings)

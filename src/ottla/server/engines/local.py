@@ -154,6 +154,8 @@ class LocalEngine:
             paths = [directory.path for directory in self._log.all_directories]
             for path in paths:
                 release_reserve(self._filesystem, path)
+            assigned = assigned_partitions(self._metadata.view, self._config.node_id)
+            self._log.loader.registry.mend_topic_ids(assigned)
             self._log.begin(self._has_topic)
             if not self._metadata_log.is_formatted:
                 self._format_metadata(self._metadata_log)
@@ -167,7 +169,6 @@ class LocalEngine:
             self._metadata_log.open(self._metadata_log_config())
             loaded, known = self._progress, read_progress(self._filesystem, paths)
             self._log.resolve_deleted(self._topic_of)
-            assigned = assigned_partitions(self._metadata.view, self._config.node_id)
             self._log.review_losses(assigned)
             self._log.loader.registry.identify_strays(assigned)
             has_lost_metadata = self._metadata_log.was_truncated_by_repair or loaded.is_behind(known)

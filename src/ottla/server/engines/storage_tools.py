@@ -22,7 +22,7 @@ from ottla.server.storage.tools.rehearsal import find_expectation, find_missing
 from ottla.server.storage.tools.repair import repair_partition
 from ottla.server.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.server.storage.tools.survey import StoredLog, Survey, describe_lost_log
-from ottla.server.storage.tools.verify import Verifier
+from ottla.server.storage.tools.verify import Verdict, Verifier
 
 _FROM_BACKUP: Final = "only a backup can restore this"
 _TOO_LATE: Final = (
@@ -45,6 +45,7 @@ class _LogPlan(NamedTuple):
     durable_offset: int
     given_up: list[int]
     has_inventory: bool
+    verdict: Verdict | None = None
 
 
 @dataclass
@@ -58,14 +59,18 @@ class Repair:
     findings: list[Finding] = field(default_factory=list)
     """What was wrong, and what is lost."""
     errors: list[str] = field(default_factory=list)
+    """Why the repair cannot say that nothing is lost."""
 
     def run(self) -> None:
         survey, filesystem = self.survey, self.survey.original_files
-        self.errors += [f"{one.path}: {one.problem}; see docs/operations/repair.md" for one in survey.findings]
+        self.errors += [
+            f"{one.path}: {one.problem}; see docs/operations/repair.md" for one in survey.findings + survey.doubts
+        ]
         # This comes first, because the survey cannot be used once the files change.
         plans = [(log, self._plan(log)) for log in survey.logs if filesystem.exists(log.path)]
         needs_metadata_repair = bool(Verifier(survey).verify_metadata().findings)
 
+        self.findings += survey.write_topic_ids(filesystem)
         directories = [LocalLogDirectory(filesystem, one.path) for one in survey.directories]
         journals = apply_journals(filesystem, directories, survey.has_topic)
         self.findings += journals.applied + journals.remaining
@@ -97,16 +102,23 @@ class Repair:
     def _plan(self, log: StoredLog) -> _LogPlan | None:
         plan = None
         with self._noting_failure(log.path):
-            expectation = find_expectation(self.survey.files, log)
+            expectation, verdict = find_expectation(self.survey.files, log), Verifier(self.survey).verify_log(log)
             missing = find_missing(log, expectation, end_of_log(expectation.files, log.path))
             for one in missing:
                 if not one.is_corruption:
                     is_given_up = self.gives_up_missing or one.gap_start is None  # any repair fills a log's end
                     advice = _TOO_LATE if is_given_up else _NOT_GIVEN_UP
                     self.errors.append(f"{one.finding.path}: {one.finding.problem}; {advice}")
+            explained = [one.finding for one in missing if not one.is_corruption] + verdict.rebuildable
+            losses = [one for one in verdict.findings if one not in explained]
+            self.errors += [
+                f"{one.path}: {one.problem}; a repair without a backup cannot undo that" for one in losses[:1]
+            ]
+            self.errors += [f"{one.path}: {one.problem}" for one in verdict.doubts]
             # Only on request, because a file cannot be put back once its gap is filled.
             given_up = [one.gap_start for one in missing if one.gap_start is not None and self.gives_up_missing]
-            plan = _LogPlan(expectation.durable_offset, given_up, self.survey.files.exists(f"{log.path}/{INVENTORY}"))
+            has_inventory = self.survey.files.exists(f"{log.path}/{INVENTORY}")
+            plan = _LogPlan(expectation.durable_offset, given_up, has_inventory, verdict)
         return plan
 
     def _repair_log(self, filesystem: FileSystem, log: StoredLog, plan: _LogPlan) -> None:
@@ -120,6 +132,7 @@ class Repair:
                 has_current_inventory=plan.has_inventory,
                 was_clean=not log.has_crashed,
                 was_running=log.has_crashed,
+                verdict=plan.verdict,
                 is_dry_run=self.is_dry_run,
             )
 

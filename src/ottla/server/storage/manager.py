@@ -340,7 +340,9 @@ class LogManager:
         if location is not None and location.removal is Removal.DELETED:
             self._delete(partition)
         elif location is not None and location.topic_id not in (topic_id, ZERO_TOPIC_ID):
-            self._remove_and_rename(partition, STRAY_SUFFIX)  # the log belongs to another topic of the same name
+            path = self._remove_and_rename(partition, STRAY_SUFFIX)
+            message = f"{partition} starts empty, because its log has another topic's id; that log is kept as {path}"
+            self.health.report(Problem(ProblemKind.STRAY_LOG, path, message), _log)
         if self.contains(partition):
             self._registry.complete(partition, topic_id)
             self.configure(partition, config)

@@ -101,6 +101,13 @@ def test_nothing_excuses_a_torn_tail_in_an_online_backup(data, tmp_path, is_onli
     assert run("verify", backup)[0] == CliRunner().invoke(cli, ["backup", "verify", backup]).exit_code == is_online
 
 
+def test_a_repair_does_not_vouch_for_an_end_from_the_backup(killed, data):
+    (data / f"{SEGMENT}.log").unlink()
+    result = CliRunner().invoke(cli, ["storage", "repair", str(data), "--from-backup", str(killed)])
+    assert (result.exit_code, result.output.count("later records may be lost")) == (1, 1), result.output
+    assert run("verify", data)[0] == 0
+
+
 def test_an_unfinished_swap_is_no_finding(data):
     shutil.copy(data / f"{SEGMENT}.log", data / f"{SEGMENT}.log.swap")
     (data / f"{SEGMENT}.log").rename(data / f"{SEGMENT}.log.deleted")

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_PARTITION, ZERO_TOPIC_ID
 from ottla.server.storage.from_backup.mends import Mend, Ranges, Unusable, complement, intersect, join, require_equal
-from ottla.server.storage.from_backup.segments import Plan, epoch_at, read_epochs
+from ottla.server.storage.from_backup.segments import Plan
 from ottla.server.storage.fs.file_names import LOG_SUFFIX, file_offsets
 from ottla.server.storage.fs.files import FileSystem
 from ottla.server.storage.jafka.index import indexed_end
@@ -15,6 +15,7 @@ from ottla.server.storage.jafka.segment import find_starts
 from ottla.server.storage.jafka.segment import segment_path as jafka_path
 from ottla.server.storage.kraft.snapshots import SnapshotId, parse_snapshot_name, read_snapshot
 from ottla.server.storage.log.inventory import segment_path
+from ottla.server.storage.log.leader_epochs import epoch_at, read_epochs
 from ottla.server.storage.log.scan import NO_FOLLOWING, Intact, SegmentScanner
 from ottla.server.storage.logdir.checkpoint_files import read_topic_id
 from ottla.server.storage.logdir.directory import META_PROPERTIES, LocalLogDirectory

@@ -1,6 +1,6 @@
 """The steps of a repair from a backup. Each can be repeated, so the command can be killed and run again.
 
-1. Mend `meta.properties` and the metadata log, because the later steps need the topics' ids and settings.
+1. Mend `meta.properties`, the metadata log, the topic ids and the trims, because the later steps need them.
 2. Read each log, and mend those that lack something. A mended log is first flagged as corrupt, so that its indexes and
    producer snapshots get rebuilt. If they were built without the records, an aborted one could pass for committed.
 3. Read the mended logs again. If nothing is lost any more, apply the journals, and rebuild the flagged logs. Otherwise
@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import pairwise
 
 from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_PARTITION, ZERO_TOPIC_ID
@@ -21,23 +20,31 @@ from ottla.server.storage.byte_progress import StartProgress
 from ottla.server.storage.from_backup.mends import Preview, Unusable, write_mend
 from ottla.server.storage.from_backup.other_files import find_identity, plan_jafka_segments, plan_snapshots
 from ottla.server.storage.from_backup.segments import KnownLog, Plan, SegmentPlanner
-from ottla.server.storage.fs.file_names import CORRUPT_MARKER, LOG_SUFFIX, file_offsets
+from ottla.server.storage.fs.file_names import CORRUPT_MARKER, JAFKA_SUFFIX, LOG_SUFFIX, file_offsets, log_directory_of
 from ottla.server.storage.fs.files import FileSystem
 from ottla.server.storage.kraft.recovery_point import read_durable_offset
 from ottla.server.storage.log.corruption import write_marker
-from ottla.server.storage.log.inventory import Inventory, Loss, read_inventory
-from ottla.server.storage.log.scan import NO_FOLLOWING, intact_prefix
-from ottla.server.storage.logdir.checkpoint_files import CorruptCheckpoint, read_topic_id
+from ottla.server.storage.log.inventory import Inventory, read_inventory
+from ottla.server.storage.log.leader_epochs import read_epochs
+from ottla.server.storage.log.scan import NO_FOLLOWING
+from ottla.server.storage.log.segment import format_offset
+from ottla.server.storage.logdir.checkpoint_files import (
+    LOG_START_OFFSETS,
+    CorruptCheckpoint,
+    read_offsets,
+    read_topic_id,
+    write_offsets,
+)
 from ottla.server.storage.logdir.directory import META_PROPERTIES, DirectoryError, LocalLogDirectory
 from ottla.server.storage.tools.finding import Finding
 from ottla.server.storage.tools.journals import apply_journals
 from ottla.server.storage.tools.offline import scratch_copy, without_logging
 from ottla.server.storage.tools.partition_files import read_partition
-from ottla.server.storage.tools.rehearsal import find_expectation
+from ottla.server.storage.tools.rehearsal import find_absent_offsets, find_expectation
 from ottla.server.storage.tools.repair import rebuild_partition, settle_files
 from ottla.server.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.server.storage.tools.survey import ExpectedLogs, StoredLog, Survey
-from ottla.server.storage.tools.verify import Verdict, Verifier, is_derived, size_of_segments
+from ottla.server.storage.tools.verify import LOST_END, Verdict, Verifier, size_of_segments
 
 type TakeSurvey = Callable[[FileSystem, Sequence[str]], Survey]
 
@@ -49,6 +56,12 @@ class Outcome:
     """Why a file or a partition was left alone."""
     remaining: list[Finding] = field(default_factory=list)
     """What `verify` still finds."""
+    doubts: list[Finding] = field(default_factory=list)
+    """What may be lost although `verify` finds nothing."""
+
+    @property
+    def is_whole(self) -> bool:
+        return not self.remaining and not self.doubts
 
 
 class Backup:
@@ -84,6 +97,21 @@ class Backup:
                 return path
         raise Unusable(f"the backup's {log.partition} has another topic id or none, so it may be a deleted topic's")
 
+    def find_trim(self, log: StoredLog) -> int:
+        """Return the offset up to which a log was trimmed at the time of the backup, or 0. Raises `OSError`."""
+        with suppress(Unusable, CorruptCheckpoint):
+            trims = read_offsets(self.files, f"{log_directory_of(self.find_log(log))}/{LOG_START_OFFSETS}")
+            return trims.get(log.partition, 0)
+        return 0
+
+
+def _find_end(files: FileSystem, path: str) -> tuple[str, int]:
+    """Return the name and size of a log's last segment, which compare as the ends of two copies of the log do."""
+    names = files.list(path)
+    suffix = LOG_SUFFIX if file_offsets(names, LOG_SUFFIX) else JAFKA_SUFFIX
+    last_names = [f"{format_offset(one)}{suffix}" for one in file_offsets(names, suffix)[-1:]]
+    return max(((name, files.size(f"{path}/{name}")) for name in last_names), default=("", 0))
+
 
 def _read_clean_offset(survey: Survey, log: StoredLog) -> int:
     """Return the offset up to which the cleaner has noted that it has compacted a log, or 0."""
@@ -114,11 +142,18 @@ class RepairFromBackup:
             survey = self._take_survey(self._files, self._paths)
         if self._mend_metadata(survey):
             survey = self._take_survey(self._files, self._paths)
+        self._outcome.mended += survey.write_topic_ids(self._files)
+        if self._mend_trims(survey):
+            survey = self._take_survey(self._files, self._paths)
+        self._outcome.doubts += survey.doubts
         verifier = Verifier(survey, start_progress(size_of_segments(survey)))
         suspects = []
         for log in survey.logs:
             verdict = verifier.verify_log(log)
-            if verdict.findings or verdict.has_torn_tail:
+            self._outcome.doubts += verdict.doubts
+            if log.has_crashed and self._is_behind_backup(log):
+                self._outcome.doubts.append(Finding(log.path, LOST_END))
+            if verdict.findings != verdict.rebuildable or verdict.has_torn_tail or verdict.has_lost_end:
                 self._mend_log(survey, log, verdict)
             if verdict.findings or verdict.has_torn_tail or self._files.exists(f"{log.path}/{CORRUPT_MARKER}"):
                 suspects.append(log.partition)
@@ -174,18 +209,43 @@ class RepairFromBackup:
             self._carry_out(SegmentPlanner(self._files, path, self._backup.files, source, facts).plan())
         return len(self._outcome.mended) > count
 
+    def _mend_trims(self, survey: Survey) -> bool:
+        """Return whether a file was mended. The backup gives only a lower bound, because it lacks the later trims."""
+        count = len(self._outcome.mended)
+        for directory in survey.directories:
+            path = f"{directory.path}/{LOG_START_OFFSETS}"
+            logs = [log for log in survey.logs if log_directory_of(log.path) == directory.path]
+            lost = {log.partition: offset for log in logs if (offset := self._find_lost_trim(survey, log, path))}
+            is_corrupt = any(one.path == path for one in survey.findings)
+            if lost or is_corrupt:
+                write_offsets(self._files, path, directory.read_log_start_offsets() | lost)
+                self._outcome.mended.append(Finding(path, "put back the trims that the backup has"))
+            if is_corrupt:
+                self._outcome.doubts.append(
+                    Finding(path, "was corrupt; repeat the trims that are newer than the backup")
+                )
+        return len(self._outcome.mended) > count
+
+    def _find_lost_trim(self, survey: Survey, log: StoredLog, path: str) -> int:
+        """Return a trim of the backup that the log has had and lacks now, or 0."""
+        offset, bases = self._backup.find_trim(log), file_offsets(survey.files.list(log.path), LOG_SUFFIX)
+        if offset <= max(log.point.log_start_offset, min(bases, default=0)):
+            return 0
+        # A trim lets retention delete records, and the backup's may be damaged too, or one that a restore has undone.
+        # So the log must confirm it: a trim also removes the leader epochs below its offset.
+        epochs = read_epochs(survey.files, log.path)
+        if epochs and epochs[0].start_offset >= offset:
+            return offset
+        self._outcome.doubts.append(Finding(path, f"lacks the backup's trim of {log.partition} to offset {offset}"))
+        return 0
+
     def _metadata_facts(self, path: str, *, was_clean: bool) -> KnownLog:
         bases = file_offsets(self._files.list(path), LOG_SUFFIX)
         snapshot_offset = plan_metadata_repair(self._files, path).snapshot_offset
-        losses = [Loss(snapshot_offset, base_offset) for base_offset in bases[:1] if snapshot_offset < base_offset]
-        for base_offset, following in pairwise(bases):
-            prefix = intact_prefix(self._files, path, base_offset)
-            if prefix.end_offset < following:
-                losses.append(Loss(prefix.end_offset, following))
         durable_offset = read_durable_offset(self._files, path, was_clean=was_clean)
         return KnownLog(
             damaged_paths={finding.path for finding in read_partition(self._files, path, whole_segments={}).damage},
-            losses=losses,
+            losses=find_absent_offsets(self._files, path, snapshot_offset),
             listed=None,
             start_offset=min([snapshot_offset, *bases[:1]]),
             durable_offset=durable_offset,
@@ -195,9 +255,13 @@ class RepairFromBackup:
 
     # ---- step 2
 
+    def _is_behind_backup(self, log: StoredLog) -> bool:
+        """After a crash, a log that was cut above its durable offset looks whole. But the backup may show the cut."""
+        with suppress(Unusable, OSError):
+            return _find_end(self._files, log.path) < _find_end(self._backup.files, self._backup.find_log(log))
+        return False
+
     def _mend_log(self, survey: Survey, log: StoredLog, verdict: Verdict) -> None:
-        if all(is_derived(finding.path) for finding in verdict.findings) and not verdict.has_torn_tail:
-            return
         try:
             if not self._files.exists(log.path):
                 raise Unusable("a crash has interrupted its move or deletion; start and stop the broker to settle that")
@@ -215,6 +279,10 @@ class RepairFromBackup:
                 write_marker(self._files, log.path, facts.durable_offset)
             for plan in plans:
                 self._carry_out(plan)
+            name, size_bytes = _find_end(self._files, log.path)
+            mended_ends = [(mend.path, mend.ranges[-1].stop) for plan in plans for mend in plan.mends]
+            if log.has_crashed and (f"{log.path}/{name}", size_bytes) in mended_ends:
+                self._outcome.doubts.append(Finding(log.path, LOST_END))
         except (Unusable, KafkaStorageError, OSError) as error:
             self._outcome.refusals.append(Finding(log.path, str(error)))
 
@@ -228,13 +296,14 @@ class RepairFromBackup:
         clean_offset = _read_clean_offset(survey, log)  # it also shows compaction under a policy that has changed since
         return KnownLog(
             damaged_paths={one.path for one in verdict.findings + verdict.remarks if one.loses_bytes},
-            losses=list(expectation.losses),
+            losses=[*expectation.losses, *verdict.unexplained_gaps],
             listed=inventory.segments,
             start_offset=log.point.log_start_offset,
             durable_offset=expectation.durable_offset,
             end_limit=NO_FOLLOWING if is_open_ended else expectation.durable_offset,
             is_compacted=clean_offset > 0 or self._may_be_compacted(survey, log),
             clean_offset=clean_offset,
+            has_lost_end=verdict.has_lost_end,
         )
 
     def _may_be_compacted(self, survey: Survey, log: StoredLog) -> bool:
@@ -266,7 +335,7 @@ class RepairFromBackup:
         findings += [finding for _, verdict in verdicts for finding in verdict.findings]
         # Rebuilding a log would remove its torn tail, which this repair leaves to the start.
         rebuilt = [(log, verdict) for log, verdict in verdicts if not verdict.has_torn_tail]
-        rebuildable = [one for _, verdict in rebuilt for one in verdict.findings if is_derived(one.path)]
+        rebuildable = [one for _, verdict in rebuilt for one in verdict.rebuildable]
         if len(findings) > len(rebuildable):
             self._outcome.remaining = survey.journals.applied + findings
             return
@@ -280,4 +349,4 @@ class RepairFromBackup:
             apply_journals(self._files, directories, survey.has_topic)
             for (log, verdict), durable_offset in zip(rebuilt, durable_offsets, strict=True):
                 if self._files.exists(log.path):
-                    rebuild_partition(self._files, log, durable_offset, verdict.findings)
+                    rebuild_partition(self._files, log, durable_offset, verdict)

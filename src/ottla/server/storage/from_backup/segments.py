@@ -1,8 +1,7 @@
 """Decides which batches of a backup may be put into a log in Kafka's format. It only reads."""
 
-from bisect import bisect_right
-from collections.abc import Collection, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Collection, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
@@ -14,9 +13,8 @@ from ottla.server.storage.fs.file_names import LEADER_EPOCHS, LOG_SUFFIX, file_o
 from ottla.server.storage.fs.files import FileSystem
 from ottla.server.storage.kraft.segments import describe_offsets
 from ottla.server.storage.log.inventory import UNKNOWN_SIZE, ListedSegment, Loss, segment_path
-from ottla.server.storage.log.leader_epochs import EpochEntry, LeaderEpochs
+from ottla.server.storage.log.leader_epochs import epoch_at, read_epochs
 from ottla.server.storage.log.scan import NO_FOLLOWING, Intact, SegmentScanner
-from ottla.server.storage.logdir.checkpoint_files import CorruptCheckpoint
 
 
 class KnownLog(NamedTuple):
@@ -35,15 +33,21 @@ class KnownLog(NamedTuple):
     is_compacted: bool
     clean_offset: int = 0
     """Compaction has been through the segments below this offset."""
+    has_lost_end: bool = False
+    """True if the log has been longer, although it may reach its durable offset."""
 
 
-class _Batch(NamedTuple):
+class _Run(NamedTuple):
+    """Intact batches that lie next to each other and are alike. A segment can have millions, but has few runs."""
+
     position: int
     end: int
     base_offset: int
     next_offset: int
     leader_epoch: int | None
     """None for a batch without records. A repair writes such a batch over a gap, whatever epochs the gap had."""
+    is_lacking: bool
+    """True for batches of the backup that our file needs."""
 
 
 class _Scan(NamedTuple):
@@ -63,19 +67,6 @@ class Plan:
     mends: list[Mend] = field(default_factory=list)
     refusals: dict[str, str] = field(default_factory=dict)
     """By path, why a file is left alone."""
-
-
-def read_epochs(files: FileSystem, directory: str) -> list[EpochEntry]:
-    """Return no entries if the file is missing or corrupt. Raises `OSError`."""
-    epochs = LeaderEpochs(files, f"{directory}/{LEADER_EPOCHS}")
-    with suppress(CorruptCheckpoint):
-        epochs.load()
-    return epochs.entries
-
-
-def epoch_at(epochs: Sequence[EpochEntry], offset: int) -> int:
-    count = bisect_right(epochs, offset, key=lambda entry: entry.start_offset)
-    return epochs[count - 1].epoch if count else NO_LEADER_EPOCH
 
 
 class SegmentPlanner:
@@ -115,7 +106,7 @@ class SegmentPlanner:
 
     def _lost_end(self) -> list[Loss]:
         last = self._scan(self._ours[-1]) if self._ours else _Scan(0, [], self._first_offset())
-        is_lost = last.has_invalid_tail or last.end_offset < self._facts.durable_offset
+        is_lost = last.has_invalid_tail or last.end_offset < self._facts.durable_offset or self._facts.has_lost_end
         return [Loss(last.end_offset, self._facts.end_limit)] if is_lost else []
 
     def _first_offset(self) -> int:
@@ -135,9 +126,9 @@ class SegmentPlanner:
         if base_offset not in self._scans:
             following = next((one for one in self._ours if one > base_offset), NO_FOLLOWING)
             path = segment_path(self._path, base_offset)
-            batches = _read_batches(self._files, path, base_offset, following)
-            end_offset = batches[-1].next_offset if batches else base_offset
-            self._scans[base_offset] = _Scan(self._files.size(path), _ranges_of(batches), end_offset)
+            runs = _read_runs(self._files, path, base_offset, following, lambda _: False)
+            end_offset = runs[-1].next_offset if runs else base_offset
+            self._scans[base_offset] = _Scan(self._files.size(path), _ranges_of(runs), end_offset)
         return self._scans[base_offset]
 
     # ---- one file
@@ -171,22 +162,21 @@ class SegmentPlanner:
     ) -> None:
         """Add a mend if the backup has batches that our file lacks, some beyond `must_pass`. Raises `Unusable`."""
         path, source = segment_path(self._path, base_offset), segment_path(self._source, base_offset)
-        batches = _read_batches(self._backup_files, source, base_offset, their_following)
         following = max(self._following(base_offset), ours.end_offset)
-        lacking = [
-            one
-            for one in batches
-            if one.next_offset <= following
-            and (may_grow or one.end <= ours.size_bytes)
-            and not any(intact.start <= one.position and one.end <= intact.stop for intact in ours.intact)
-        ]
+
+        def is_lacking(batch: Intact) -> bool:
+            fits = batch.next_offset <= following and (may_grow or batch.end <= ours.size_bytes)
+            return fits and not any(one.start <= batch.position and batch.end <= one.stop for one in ours.intact)
+
+        theirs = _read_runs(self._backup_files, source, base_offset, their_following, is_lacking)
+        lacking = [run for run in theirs if run.is_lacking]
         if not lacking or lacking[-1].next_offset <= must_pass:
             return
-        in_both = intersect(ours.intact, _ranges_of(batches))
+        in_both = intersect(ours.intact, _ranges_of(theirs))
         require_equal(self._files, path, self._backup_files, source, in_both)
         is_equal_behind = bool(in_both) and in_both[-1].stop > lacking[-1].end
         if self._facts.is_compacted and not is_equal_behind and not self._is_last(base_offset):
-            self._require_listed_file(base_offset, their_following, batches[-1].next_offset)
+            self._require_listed_file(base_offset, their_following, theirs[-1].next_offset)
         for one in lacking:
             self._require_epoch(one)
 
@@ -223,18 +213,18 @@ class SegmentPlanner:
                 "inventory lists, so compaction may have changed it; try a later backup"
             )
 
-    def _require_epoch(self, batch: _Batch) -> None:
+    def _require_epoch(self, run: _Run) -> None:
         """A restore skips leader epochs, so the records that it has replaced have other epochs than the new ones."""
-        first, last = max(batch.base_offset, self._facts.start_offset), batch.next_offset - 1
-        if batch.leader_epoch is None or last < first:  # nothing of it will be served
+        first, last = max(run.base_offset, self._facts.start_offset), run.next_offset - 1
+        if run.leader_epoch is None or last < first:  # nothing of it will be served
             return
         for offset in (first, last):
             epoch = epoch_at(self._epochs, offset)
-            if epoch == NO_LEADER_EPOCH != batch.leader_epoch:
+            if epoch == NO_LEADER_EPOCH != run.leader_epoch:
                 raise Unusable(f"{LEADER_EPOCHS} lacks offset {offset}, so a restore may have replaced those records")
-            if epoch != batch.leader_epoch:
+            if epoch != run.leader_epoch:
                 raise Unusable(
-                    f"offset {offset} has the leader epoch {batch.leader_epoch} in the backup and {epoch} here, so a "
+                    f"offset {offset} has the leader epoch {run.leader_epoch} in the backup and {epoch} here, so a "
                     "restore has replaced those records; try a backup from after that restore"
                 )
 
@@ -274,18 +264,29 @@ class SegmentPlanner:
         return not (self._facts.is_compacted and is_whole) or has_segment_between
 
 
-def _read_batches(files: FileSystem, path: str, base_offset: int, following: int) -> list[_Batch]:
+def _read_runs(
+    files: FileSystem, path: str, base_offset: int, following: int, is_lacking: Callable[[Intact], bool]
+) -> list[_Run]:
+    runs: list[_Run] = []
     with closing(files.open(path)) as file:
-        pieces = SegmentScanner(file, base_offset, following).pieces()
-        return [_describe(piece) for piece in pieces if isinstance(piece, Intact)]
+        for one in SegmentScanner(file, base_offset, following).pieces():
+            if isinstance(one, Intact):
+                run = _Run(one.position, one.end, one.base_offset, one.next_offset, _epoch_of(one), is_lacking(one))
+                if runs and _continues(run, runs[-1]):
+                    run = runs.pop()._replace(end=run.end, next_offset=run.next_offset)
+                runs.append(run)
+    return runs
 
 
-def _describe(piece: Intact) -> _Batch:
-    leader_epoch: int | None = NO_LEADER_EPOCH  # the formats before Kafka 0.11 have none
-    if isinstance(piece.batch, RecordBatch):
-        leader_epoch = piece.batch.partition_leader_epoch if piece.batch.count else None
-    return _Batch(piece.position, piece.end, piece.base_offset, piece.next_offset, leader_epoch)
+def _continues(run: _Run, before: _Run) -> bool:
+    return (run.position, run.leader_epoch, run.is_lacking) == (before.end, before.leader_epoch, before.is_lacking)
 
 
-def _ranges_of(batches: Sequence[_Batch]) -> Ranges:
-    return join(range(one.position, one.end) for one in batches)
+def _epoch_of(piece: Intact) -> int | None:
+    if not isinstance(piece.batch, RecordBatch):
+        return NO_LEADER_EPOCH  # the formats before Kafka 0.11 have none
+    return piece.batch.partition_leader_epoch if piece.batch.count else None
+
+
+def _ranges_of(runs: Sequence[_Run]) -> Ranges:
+    return join(range(one.position, one.end) for one in runs)

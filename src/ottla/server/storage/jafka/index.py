@@ -150,11 +150,17 @@ class PositionIndex:
         self._file.retire()
 
 
-def indexed_end(filesystem: FileSystem, directory: str) -> int:
-    """Return the highest position in a log's index without changing the file, or 0. Raises `OSError`."""
+def indexed_range(filesystem: FileSystem, directory: str) -> range | None:
+    """Return the first and the last position in a log's index without changing the file. Raises `OSError`."""
     path = f"{directory}/{POSITIONS_NAME}"
     entries = _valid_prefix(filesystem.read(path) if filesystem.exists(path) else b"")
-    return int(_ENTRY.unpack(entries[-ENTRY_BYTES:])[0]) if entries else 0
+    return range(_ENTRY.unpack_from(entries)[0], _ENTRY.unpack(entries[-ENTRY_BYTES:])[0]) if entries else None
+
+
+def indexed_end(filesystem: FileSystem, directory: str) -> int:
+    """Return the highest position in a log's index, or 0. Raises `OSError`."""
+    indexed = indexed_range(filesystem, directory)
+    return 0 if indexed is None else indexed.stop
 
 
 def _valid_prefix(data: bytes) -> memoryview:

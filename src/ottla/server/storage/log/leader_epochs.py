@@ -4,11 +4,15 @@ Epochs and offsets both increase; a new entry replaces conflicting ones. After a
 so recovery calls `truncate_from_end`.
 """
 
+from bisect import bisect_right
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET
+from ottla.server.storage.fs.file_names import LEADER_EPOCHS
 from ottla.server.storage.fs.files import FileSystem
-from ottla.server.storage.logdir.checkpoint_files import format_checkpoint, parse_leader_epochs
+from ottla.server.storage.logdir.checkpoint_files import CorruptCheckpoint, format_checkpoint, parse_leader_epochs
 from ottla.server.storage_interface import EpochEndOffset
 
 
@@ -96,3 +100,16 @@ class LeaderEpochs:
 
     def store(self, *, durable: bool = True) -> None:
         self._filesystem.replace(self.path, self.encode(), durable=durable)
+
+
+def read_epochs(filesystem: FileSystem, directory: str) -> list[EpochEntry]:
+    """Return no entries if the file is missing or corrupt. Raises `OSError`."""
+    epochs = LeaderEpochs(filesystem, f"{directory}/{LEADER_EPOCHS}")
+    with suppress(CorruptCheckpoint):
+        epochs.load()
+    return epochs.entries
+
+
+def epoch_at(epochs: Sequence[EpochEntry], offset: int) -> int:
+    count = bisect_right(epochs, offset, key=lambda entry: entry.start_offset)
+    return epochs[count - 1].epoch if count else NO_LEADER_EPOCH

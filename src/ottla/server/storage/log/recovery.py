@@ -41,8 +41,8 @@ being written. `_run_passes` then takes these steps:
 
 ## What happens to each kind of file
 
-* An index is rebuilt if it is missing, truncated, corrupt or from another segment. Only the loss of a transaction index
-  cannot be detected, because many segments have none.
+* An index is rebuilt if it is missing, truncated, corrupt or from another segment. Only `ottla storage verify` notices
+  the loss of a transaction index, because many segments have none.
 * The producer snapshot N holds the state at offset N. The latest valid one is loaded, and later batches are replayed.
 * `leader-epoch-checkpoint` is truncated if it is ahead of the log, extended from the validated batches if it lags, and
   rebuilt from all batches if it is missing or corrupt.

@@ -14,8 +14,8 @@ The checksum does not cover the frame. If a bit flips in a base offset, the batc
 records would be served under the wrong offsets. So `check` also compares the base offset with the neighbouring
 batches. A batch that passes all of `check` is *intact*.
 
-Some damage to a frame still goes unnoticed. Nothing checks the leader epoch. And compaction leaves gaps between
-offsets, so a base offset that is too high can pass for such a gap, as in the last batch of a log (see `_is_displaced`).
+Some damage to a frame does not show in the segment alone: a wrong leader epoch, and a base offset that is too high but
+passes for a gap of compaction (see `_is_displaced`). Only `ottla storage verify` compares those with other files.
 
 (A message of the old formats, with magic 0 or 1, has its offset, length and magic in the same places.)
 

@@ -4,6 +4,7 @@ A checkpoint has a version line ("0"), a row count and the rows; an empty file h
 atomically. An invalid file raises `CorruptCheckpoint`, and the caller decides whether that fails startup.
 """
 
+import operator
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
@@ -90,6 +91,13 @@ def read_topic_id(filesystem: FileSystem, directory: str) -> TopicId:
         return parse_partition_metadata(filesystem.read(path).decode("utf-8", "replace"), path)
     except FileNotFoundError, CorruptCheckpoint:
         return ZERO_TOPIC_ID
+
+
+def has_damaged_topic_id(filesystem: FileSystem, directory: str, topic_id: TopicId) -> bool:
+    """True if `partition.metadata` has this id with at most one wrong character. Two random ids are never so alike."""
+    path, expected = f"{directory}/{PARTITION_METADATA}", format_uuid(topic_id).encode()
+    stored = filesystem.read(path).rstrip(b"\r\n")[-len(expected) :] if filesystem.exists(path) else b""
+    return len(stored) == len(expected) and sum(map(operator.ne, stored, expected, strict=True)) <= 1
 
 
 def read_offsets(filesystem: FileSystem, path: str) -> dict[TopicPartition, int]:

@@ -503,7 +503,7 @@ def open_directories(filesystem: FileSystem, paths: Iterable[str]) -> list[Local
             directory = LocalLogDirectory(filesystem, path)
             directory.open()
             opened.append(directory)
-        _check_one_owner(opened)
+        check_one_owner(opened)
     except BaseException:
         for directory in opened:
             directory.release()
@@ -541,7 +541,7 @@ def check_none_lost(
         )
 
 
-def _check_one_owner(directories: list[LocalLogDirectory]) -> None:
+def check_one_owner(directories: list[LocalLogDirectory]) -> None:
     owners = {(found.meta.cluster_id, found.meta.node_id) for found in directories if found.meta is not None}
     if len(owners) > 1:
         paths = ", ".join(directory.path for directory in directories)

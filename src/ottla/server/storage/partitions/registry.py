@@ -17,7 +17,7 @@ from ottla.errors import InvalidReplicaAssignment, KafkaStorageError, LogDirNotF
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.server.storage.fs.file_names import PARTITION_METADATA, is_log_file
 from ottla.server.storage.fs.files import FileSystem
-from ottla.server.storage.logdir.checkpoint_files import format_partition_metadata, read_topic_id
+from ottla.server.storage.logdir.checkpoint_files import format_partition_metadata, has_damaged_topic_id, read_topic_id
 from ottla.server.storage.logdir.directory import (
     DELETE_SUFFIX,
     STRAY_SUFFIX,
@@ -92,6 +92,21 @@ class PartitionRegistry:
         for directory in self.all_directories:
             directory.read_clean_shutdown()
         self._find_partitions()
+
+    def mend_topic_ids(self, topic_ids: Mapping[TopicPartition, TopicId]) -> dict[str, TopicId]:
+        """Write damaged ids again, and return them by the path of their file. `topic_ids` are those of the metadata.
+
+        Call it before the journal's replay, which finds a log by its id. Raises `OSError`.
+        """
+        mended: dict[str, TopicId] = {}
+        for partition, location in self._by_partition.items():
+            path, topic_id = location.directory.partition_path(partition), topic_ids.get(partition, location.topic_id)
+            if topic_id != location.topic_id and has_damaged_topic_id(self._filesystem, path, topic_id):
+                _log.warning("%s/%s is damaged, so it gets its topic id from the metadata", path, PARTITION_METADATA)
+                with suppress(OSError):  # a full disk must not prevent startup, and `complete` writes it again
+                    self._identify(partition, topic_id)
+                mended[f"{path}/{PARTITION_METADATA}"] = topic_id
+        return mended
 
     def begin(self, has_topic: Callable[[TopicId], bool] | None = None) -> list[FoundFuture]:
         """Start modifying the directories: format new ones, remove clean-shutdown files and recover future logs.

@@ -1,41 +1,37 @@
 """Reads all of a partition's files, and says what is wrong with each. `verify.py` decides what that means.
 
-This finds what startup after a clean shutdown does not check: flipped bits, wrong index entries, and aborted
-transactions missing from the transaction index.
+This finds what startup after a clean shutdown does not check: flipped bits in batches, and derived files that do not
+fit the batches (`derived_checks.py`).
 """
 
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from posixpath import dirname
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from ottla.common.records.batch import RecordBatch
-from ottla.common.records.control import ControlType, marker_of
+from ottla.common.records.batch import BATCH_LENGTH_AT
 from ottla.server.storage.byte_progress import Advance
 from ottla.server.storage.fs.file_names import (
     LEADER_EPOCHS,
     LOG_SUFFIX,
-    OFFSET_INDEX_SUFFIX,
+    PARTITION_METADATA,
+    POSITIONS_NAME,
     SNAPSHOT_SUFFIX,
-    TIME_INDEX_SUFFIX,
-    TXN_INDEX_SUFFIX,
     file_offsets,
     is_log_file,
 )
 from ottla.server.storage.fs.files import FileSystem
-from ottla.server.storage.jafka.index import indexed_end
+from ottla.server.storage.jafka.index import indexed_end, indexed_range
 from ottla.server.storage.jafka.scan import invalid_ranges
 from ottla.server.storage.jafka.segment import find_starts, segment_path
-from ottla.server.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
 from ottla.server.storage.log.producer_state import CorruptSnapshot, decode_snapshot
-from ottla.server.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner, intact_prefix
+from ottla.server.storage.log.scan import NO_FOLLOWING, Intact, Invalid, SegmentScanner, intact_prefix
 from ottla.server.storage.log.segment import format_offset
-from ottla.server.storage.log.txn_index import TransactionIndex
 from ottla.server.storage.logdir.checkpoint_files import CorruptCheckpoint, parse_leader_epochs
+from ottla.server.storage.tools.derived_checks import EpochCheck, IndexCheck, Transactions
 from ottla.server.storage.tools.finding import Finding
-
-_ANY_SIZE: Final = 2**31 - 1
+from ottla.server.storage.tools.repair_segments import Edit
 
 
 class BatchEnd(NamedTuple):
@@ -66,6 +62,9 @@ class PartitionFiles:
     last_batch: BatchEnd | None = None
     end_offset: int | None = 0
     """Where the last segment's batches end, or None if invalid bytes follow them."""
+    displaced: Edit | None = None
+    """What corrects the base offset of the last batch, if that is wrong."""
+    doubts: list[Finding] = field(default_factory=list)
 
 
 @dataclass
@@ -75,10 +74,9 @@ class _Checked:
     end_offset: int
     intact_end: int = 0
     """The position after the last intact batch."""
-    positions: dict[int, int] = field(default_factory=dict)
-    """Last offset of each batch to its position."""
-    aborts: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """By marker offset, each aborted transaction's producer id and its first offset in this segment."""
+    last_batch: Intact | None = None
+    skipped_offsets: int = 0
+    """How many offsets are missing before that batch."""
     invalid: list[Invalid] = field(default_factory=list)
 
 
@@ -89,35 +87,45 @@ def read_partition(
     skips_active_indexes: bool = False,
     advance: Advance = lambda _: None,
     whole_segments: Mapping[str, WholeSegment] | None = None,
+    durable_offset: int = 0,
+    epochs: EpochCheck | None = None,
 ) -> PartitionFiles:
     """Read a partition's directory. Raises `OSError`.
 
     A running broker keeps the active segment's indexes in memory, so skip them after a crash. With `whole_segments`,
     those are not read again, and the derived files are not read at all.
     """
-    found = PartitionFiles()
+    found, transactions = PartitionFiles(), Transactions()
     names = set(filter(is_log_file, filesystem.list(directory)))
     bases = file_offsets(names, LOG_SUFFIX)
     for base_offset, following in zip(bases, [*bases[1:], NO_FOLLOWING], strict=False):
         stem = f"{directory}/{format_offset(base_offset)}"
         path, size_bytes = stem + LOG_SUFFIX, filesystem.size(stem + LOG_SUFFIX)
         whole = (whole_segments or {}).get(path)
+        is_skipped = whole_segments is not None or (skips_active_indexes and following == NO_FOLLOWING)
+        indexes = None if is_skipped else IndexCheck(filesystem, stem, base_offset, transactions)
         if whole is not None and whole.size_bytes == size_bytes and whole.end_offset <= following:
             checked = _Checked(whole.end_offset, size_bytes)
         else:  # the journal may have extended it, or a damaged offset lets it overlap the next segment
-            checked = _check_log(filesystem, path, base_offset, following)
+            checked = _check_log(filesystem, path, range(base_offset, following), indexes, epochs)
         _note_batches(found, path, checked)
-        if whole_segments is None and not (skips_active_indexes and following == NO_FOLLOWING):
-            found.derived += _check_indexes(filesystem, stem, base_offset, checked)
-            found.derived += _check_txn_index(filesystem, stem + TXN_INDEX_SUFFIX, base_offset, checked)
+        if following == NO_FOLLOWING:
+            found.displaced = _find_displaced(path, checked, durable_offset)
+        if indexes is not None:  # an entry may point to a damaged batch, and a lost marker spoils all later ones
+            found.derived += indexes.unreadable if found.damage else indexes.findings()
         advance(size_bytes)
     names.discard(format_offset(0) + SNAPSHOT_SUFFIX)  # no producer has state before offset 0, so nothing syncs it
+    first_snapshot = f"{directory}/{format_offset(min(bases, default=0))}{SNAPSHOT_SUFFIX}"
     for name in sorted(names) if whole_segments is None else ():
         if name.endswith(SNAPSHOT_SUFFIX):
             found.derived += _check_snapshot(filesystem, f"{directory}/{name}")
         elif name == LEADER_EPOCHS:
             found.derived += _check_epochs(filesystem, f"{directory}/{name}")
+    if any(one.path == first_snapshot for one in found.derived):
+        found.doubts.append(Finding(first_snapshot, "had the only record of the producers before the first segment"))
     _check_jafka_segments(filesystem, directory, found, advance)
+    if not bases and PARTITION_METADATA in names:  # a Jafka server's log has no index yet, and a copy needs none
+        _check_jafka_start(filesystem, directory, found)
     return found
 
 
@@ -139,68 +147,37 @@ def _note_batches(found: PartitionFiles, path: str, checked: _Checked) -> None:
             found.tail_start, found.end_offset = found.tail_start or one, None
 
 
-def _check_log(filesystem: FileSystem, path: str, base_offset: int, following: int) -> _Checked:
-    checked = _Checked(base_offset)
-    open_txns: dict[int, int] = {}
+def _check_log(
+    filesystem: FileSystem, path: str, offsets: range, indexes: IndexCheck | None, epochs: EpochCheck | None
+) -> _Checked:
+    checked = _Checked(offsets.start)
     with closing(filesystem.open(path)) as file:
-        for piece in SegmentScanner(file, base_offset, following).pieces():
+        for piece in SegmentScanner(file, offsets.start, offsets.stop).pieces():
             if isinstance(piece, Invalid):
                 checked.invalid.append(piece)
                 continue
-            checked.end_offset, checked.intact_end = piece.next_offset, piece.end
-            checked.positions[checked.end_offset - 1] = piece.position
-            if isinstance(piece.batch, RecordBatch) and piece.batch.has_producer_id:
-                _note_txn(piece.batch, open_txns, checked)
+            is_adjacent = piece.position == checked.intact_end
+            checked.skipped_offsets = piece.base_offset - checked.end_offset if is_adjacent else 0
+            checked.last_batch, checked.end_offset, checked.intact_end = piece, piece.next_offset, piece.end
+            if indexes is not None:
+                indexes.note(piece)
+            if epochs is not None:
+                epochs.note(path, piece)
     return checked
 
 
-def _note_txn(batch: RecordBatch, open_txns: dict[int, int], checked: _Checked) -> None:
-    if not batch.is_control:
-        if batch.is_transactional:
-            open_txns.setdefault(batch.producer_id, batch.base_offset)
-        return
-    marker = marker_of(batch)
-    if marker is not None and marker.type is ControlType.ABORT and batch.producer_id in open_txns:
-        checked.aborts[batch.last_offset] = batch.producer_id, open_txns[batch.producer_id]
-    open_txns.pop(batch.producer_id, None)
+def _find_displaced(path: str, checked: _Checked, durable_offset: int) -> Edit | None:
+    """No checksum covers a base offset, and no later batch shows that the last one's is too high.
 
-
-def _check_indexes(filesystem: FileSystem, stem: str, base_offset: int, checked: _Checked) -> Iterator[Finding]:
-    log_bytes = filesystem.size(stem + LOG_SUFFIX)
-    offsets = OffsetIndex(filesystem, stem + OFFSET_INDEX_SUFFIX, base_offset, _ANY_SIZE)
-    times = TimeIndex(filesystem, stem + TIME_INDEX_SUFFIX, base_offset, _ANY_SIZE)
-    is_readable = True
-    for index in (offsets, times):
-        try:
-            index.load()
-            if isinstance(index, OffsetIndex):
-                index.check_order(log_bytes)
-            else:
-                index.check_order()
-        except FileNotFoundError:
-            is_readable = False
-            yield Finding(index.path, "is missing")
-        except CorruptIndex as error:
-            is_readable = False
-            yield Finding(index.path, str(error).removeprefix(index.path).strip())
-    if not is_readable:
-        return
-    wrong = [entry for entry in offsets.entries() if checked.positions.get(entry.offset) not in (None, entry.position)]
-    if wrong:
-        yield Finding(offsets.path, f"has {len(wrong)} wrong positions, the first for offset {wrong[0].offset}")
-
-
-def _check_txn_index(filesystem: FileSystem, path: str, base_offset: int, checked: _Checked) -> Iterator[Finding]:
-    index = TransactionIndex(filesystem, path, base_offset)
-    try:
-        index.load()
-    except CorruptIndex as error:
-        yield Finding(path, str(error).removeprefix(path).strip())
-        return
-    indexed = {(txn.last_offset, txn.producer_id): txn.first_offset for txn in index}
-    missing = [last for last, (one, first) in checked.aborts.items() if indexed.get((last, one), last) > first]
-    if missing:
-        yield Finding(path, f"lacks the transaction aborted at offset {min(missing)}")
+    But suppose that offset 10 is next, a batch of five records claims to begin at 74, and the durable offset is 15.
+    A real gap cannot have a durable offset inside it, because that offset was once the end of the log.
+    """
+    last = checked.last_batch
+    if last is None or not checked.skipped_offsets or last.next_offset - checked.skipped_offsets != durable_offset:
+        return None
+    base_offset = last.base_offset - checked.skipped_offsets
+    reason = f"the last batch has the base offset {last.base_offset} (expected {base_offset})"
+    return Edit(path, last.position, last.position + BATCH_LENGTH_AT, base_offset.to_bytes(8, "big"), reason)
 
 
 def _check_snapshot(filesystem: FileSystem, path: str) -> Iterator[Finding]:
@@ -240,3 +217,14 @@ def _check_jafka_segments(filesystem: FileSystem, directory: str, found: Partiti
     if expected < flushed_end:
         problem = f"ends at position {expected} (expected at least {flushed_end})"
         found.damage.append(Finding(segment_path(directory, starts[-1]), problem))
+
+
+def _check_jafka_start(filesystem: FileSystem, directory: str, found: PartitionFiles) -> None:
+    """Only the first entry of the index of positions says where a log in Jafka's format starts, and at which offset."""
+    starts, indexed = find_starts(filesystem, directory), indexed_range(filesystem, directory)
+    if indexed is None:
+        if any(start + filesystem.size(segment_path(directory, start)) for start in starts):
+            problem = "is missing or corrupt, so the next start numbers the messages from offset 0"
+            found.damage.append(Finding(f"{directory}/{POSITIONS_NAME}", problem))
+    elif indexed.start < min(starts, default=indexed.stop):  # retention on a full disk leaves that too
+        found.doubts.append(Finding(directory, f"the messages from position {indexed.start} on may be lost"))

@@ -13,6 +13,7 @@ from ottla.server.storage.log.inventory import Loss, path_of_loss, segment_path
 from ottla.server.storage.log.loading import LoadingLog, find_files
 from ottla.server.storage.log.producer_state import ProducerStates
 from ottla.server.storage.log.recovery import load_log
+from ottla.server.storage.log.scan import intact_prefix
 from ottla.server.storage.log.segment import walk_batches
 from ottla.server.storage.tools.finding import Finding
 from ottla.server.storage.tools.offline import NEVER_MS, offline_context, scratch_copy, without_logging
@@ -91,6 +92,13 @@ def find_missing(log: StoredLog, expectation: Expectation, end_offset: int | Non
         problem = f"records are missing: the log ends at offset {end_offset} (expected at least {durable_offset})"
         missing.append(Missing(Finding(log.path, problem)))
     return missing
+
+
+def find_absent_offsets(filesystem: FileSystem, path: str, start_offset: int) -> list[Loss]:
+    """Return the gaps before and between a log's segments, which need not be losses. Raises `OSError`."""
+    bases = file_offsets(filesystem.list(path), LOG_SUFFIX)
+    ends = [start_offset, *(intact_prefix(filesystem, path, base_offset).end_offset for base_offset in bases[:-1])]
+    return [Loss(end, base_offset) for end, base_offset in zip(ends, bases, strict=False) if end < base_offset]
 
 
 def _ends_within_a_batch(filesystem: FileSystem, segment: str) -> bool:

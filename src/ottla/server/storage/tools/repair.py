@@ -12,6 +12,7 @@ from collections.abc import Collection
 from ottla.common.config.log_config import LogConfig
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.server.storage.fs.file_names import (
+    LEADER_EPOCHS,
     LOG_SUFFIX,
     MOVED_MARKER,
     RECOVERY_POINT,
@@ -48,6 +49,7 @@ from ottla.server.storage.tools.repair_jafka import repair_jafka_segments
 from ottla.server.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.server.storage.tools.repair_segments import apply_edits, plan_edits
 from ottla.server.storage.tools.survey import StoredLog
+from ottla.server.storage.tools.verify import Verdict
 
 
 def repair_partition(
@@ -62,19 +64,25 @@ def repair_partition(
     was_running: bool = False,
     is_dry_run: bool = False,
     cuts_metadata: bool = False,
+    verdict: Verdict | None = None,
 ) -> list[Finding]:
     """Repair a partition whose records below `durable_offset` were acknowledged. An intact one is not modified.
 
     `given_up` has the first offset of each gap that `find_missing` has reported, and that the repair should fill. Any
-    other gap stays in the inventory. `start_offset` is the partition's trim.
+    other gap stays in the inventory. `start_offset` is the partition's trim. `verdict` adds the faults that only a
+    comparison with other files shows.
 
     Returns what was wrong and what is lost. A metadata log that has lost records is modified only with
     `cuts_metadata`. A dry run needs an overlay file system. Raises `KafkaStorageError`, `OSError`.
     """
     partition = partition_of(path)
     settle_files(filesystem, path)
+    verdict = verdict or Verdict()
+    corrected = [edit.finding() for edit in verdict.corrections]
+    if not is_dry_run:
+        corrected = list(apply_edits(filesystem, verdict.corrections))
     read = read_partition(filesystem, path, skips_active_indexes=was_running)
-    found = read.damage + read.derived
+    found = list(dict.fromkeys(read.damage + read.derived + verdict.rebuildable))
     if partition.topic == METADATA_TOPIC:
         found = plan_metadata_repair(filesystem, path).findings() + read.derived
         return _repair_metadata(filesystem, path, found, may_cut=cuts_metadata) if found and not is_dry_run else found
@@ -85,8 +93,8 @@ def repair_partition(
     gaps = find_gaps(filesystem, path, durable_offset, given_up, was_clean=was_clean)
     edits = plan_edits(gaps)
     others = [finding for finding in found if not finding.path.endswith(LOG_SUFFIX)]
-    if is_dry_run or not (edits or others or given_up):
-        return [*(edit.finding() for edit in edits), *others]
+    if is_dry_run or not (edits or others or given_up or corrected):
+        return [*corrected, *(edit.finding() for edit in edits), *others]
     filesystem.remove(f"{path}/{RESUME_POINTS}")
     write_marker(filesystem, path, durable_offset)
     _keep_other_losses(filesystem, path, inventory, given_up, start_offset)
@@ -94,7 +102,7 @@ def repair_partition(
     if gaps:  # not earlier, because they are evidence of lost markers
         _remove_snapshots(filesystem, path)
     _rebuild(filesystem, partition, path, found, start_offset)
-    return lost + [finding for finding in others if not finding.loses_bytes]
+    return corrected + lost + [finding for finding in others if not finding.loses_bytes]
 
 
 def settle_files(filesystem: FileSystem, path: str) -> None:
@@ -104,15 +112,16 @@ def settle_files(filesystem: FileSystem, path: str) -> None:
     finish_swaps(filesystem, path)
 
 
-def rebuild_partition(filesystem: FileSystem, log: StoredLog, durable_offset: int, found: list[Finding]) -> None:
+def rebuild_partition(filesystem: FileSystem, log: StoredLog, durable_offset: int, verdict: Verdict) -> None:
     """Rebuild the derived files of a log that lacks no record, and has no invalid bytes.
 
-    `found` is what is wrong with those files. Raises `KafkaStorageError`, `OSError`.
+    All findings of the `verdict` must be rebuildable. Raises `KafkaStorageError`, `OSError`.
     """
     filesystem.remove(f"{log.path}/{RESUME_POINTS}")
     write_marker(filesystem, log.path, durable_offset)
     remove_inventory(filesystem, log.path)  # it may be from before Kafka has run, and `_rebuild` writes a new one
-    _rebuild(filesystem, log.partition, log.path, found, log.point.log_start_offset)
+    list(apply_edits(filesystem, verdict.corrections))
+    _rebuild(filesystem, log.partition, log.path, verdict.findings, log.point.log_start_offset)
 
 
 def _add_empty_start(
@@ -175,7 +184,7 @@ def _rebuild(
     filesystem: FileSystem, partition: TopicPartition, path: str, found: list[Finding], start_offset: int = 0
 ) -> None:
     for finding in found:
-        if finding.path.endswith(SNAPSHOT_SUFFIX):
+        if finding.path.endswith((SNAPSHOT_SUFFIX, LEADER_EPOCHS)):  # recovery would build on these
             filesystem.remove(finding.path)
     context = offline_context(filesystem)
     log: JafkaTopicLog | PartitionLog

@@ -24,8 +24,19 @@ from ottla.server.storage.journal.file import read_unapplied_ends
 from ottla.server.storage.kraft.log import METADATA_SHARD, MetadataLog, find_metadata_directory
 from ottla.server.storage.kraft.snapshots import ControlBodies
 from ottla.server.storage.log.loading import LoadPoint
-from ottla.server.storage.logdir.checkpoint_files import LOG_START_OFFSETS, RECOVERY_POINTS, CorruptCheckpoint
-from ottla.server.storage.logdir.directory import META_PROPERTIES, DirectoryError, LocalLogDirectory, check_known
+from ottla.server.storage.logdir.checkpoint_files import (
+    LOG_START_OFFSETS,
+    RECOVERY_POINTS,
+    CorruptCheckpoint,
+    format_partition_metadata,
+)
+from ottla.server.storage.logdir.directory import (
+    META_PROPERTIES,
+    DirectoryError,
+    LocalLogDirectory,
+    check_known,
+    check_one_owner,
+)
 from ottla.server.storage.logdir.quorum_state import CorruptQuorumState
 from ottla.server.storage.manager import LogManager
 from ottla.server.storage.partitions.location import read_recovery_points
@@ -51,7 +62,7 @@ class ExpectedLogs(NamedTuple):
 
 
 type ReadExpected = Callable[[FileSystem, str], ExpectedLogs | None]
-"""Reads the metadata in a log directory. This package cannot decode it."""
+"""Reads the metadata in a log directory. This package cannot decode it. Raises `DirectoryError` for a wrong node id."""
 
 
 class StoredLog(NamedTuple):
@@ -88,6 +99,10 @@ class Survey:
         self.findings: list[Finding] = []
         """What is wrong outside the logs and the journals."""
         self.remarks: list[Finding] = []
+        self.doubts: list[Finding] = []
+        """See `verify.py` for these three kinds."""
+        self._damaged_ids: dict[str, TopicId] = {}
+        self._was_cut = False
 
         self._manager = LogManager(BrokerConfig.from_properties({}), SystemClock(), InlineOffload(), self.files)
         self._registry = self._manager.loader.registry
@@ -96,6 +111,12 @@ class Survey:
             self._load_metadata(read_expected)
             self._begin()
             self._review_losses()
+
+    def write_topic_ids(self, filesystem: FileSystem) -> list[Finding]:
+        """Mend in the real files the topic ids that the start would mend. Raises `OSError`."""
+        for path, topic_id in self._damaged_ids.items():
+            filesystem.replace(path, format_partition_metadata(topic_id).encode())
+        return [Finding(path, "put back its topic id from the metadata") for path in self._damaged_ids]
 
     @property
     def has_topic(self) -> Callable[[TopicId], bool] | None:
@@ -114,6 +135,10 @@ class Survey:
                 path = f"{directory.path}/{LOG_START_OFFSETS}"
                 self.findings.append(Finding(path, "is corrupt; remove it, and repeat your trims after the start"))
                 self.files.remove(path)
+        try:
+            check_one_owner(self.directories)
+        except DirectoryError as error:  # nothing shows which of them is right
+            self.findings += [Finding(f"{one.path}/{META_PROPERTIES}", str(error)) for one in self.directories]
         self._registry.adopt(self.directories)
         self._manager.find_logs()
         for directory in self.directories:
@@ -149,7 +174,11 @@ class Survey:
             return
         finally:
             self._manager.close_files()
-        self.expected = None if read_expected is None else read_expected(self.files, home.path)
+        self._was_cut = log.was_truncated_by_repair
+        try:
+            self.expected = None if read_expected is None else read_expected(self.files, home.path)
+        except DirectoryError as error:
+            self.findings.append(Finding(f"{home.path}/{META_PROPERTIES}", str(error)))
         for directory in self.directories:
             try:
                 if self.expected is not None and directory.meta is not None:
@@ -166,6 +195,8 @@ class Survey:
                 self.findings.append(Finding(directory.partition_path(METADATA_PARTITION), "is missing"))
 
     def _begin(self) -> None:
+        self._damaged_ids = self._registry.mend_topic_ids({} if self.expected is None else self.expected.partitions)
+        self.remarks += [Finding(path, "is damaged; the next start writes it again") for path in self._damaged_ids]
         try:
             self.journals = apply_journals(self.files, self.directories, self.has_topic)
         except DirectoryError as error:
@@ -192,6 +223,10 @@ class Survey:
                 has_crashed=not location.directory.was_clean,
             )
             (self.lost_logs if location.is_missing else self.logs).append(log)
+            if log.topic_id != topic_ids.get(partition, log.topic_id):
+                # A crash can undo the removal of a deleted topic's log, and a cut the deletion itself.
+                problem = "has another topic's id, so the next start sets it aside and serves an empty partition"
+                (self.doubts if log.has_crashed or self._was_cut else self.findings).append(Finding(log.path, problem))
         self._note_absent_logs(sorted(topic_ids.keys() - self._registry.by_partition.keys()))
 
     def _note_absent_logs(self, partitions: Sequence[TopicPartition]) -> None:

@@ -10,11 +10,14 @@ everything. It then asks a rehearsal of the start (`survey.py`) about each thing
 
 Everything else is a *finding*. That includes a hole with intact batches behind it. A start after a power cut sets such
 batches aside, but they may have been acknowledged.
+
+A *doubt* is a sign of loss that a healthy broker can leave too, for example in a crash. `verify` only remarks on it,
+so that it raises no false alarm. But a repair is run because of a fault, and then does not say that nothing is lost.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from posixpath import basename
+from typing import Final
 
 from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_PARTITION
@@ -24,46 +27,63 @@ from ottla.server.storage.fs.file_names import (
     JAFKA_SUFFIX,
     LEADER_EPOCHS,
     LOG_SUFFIX,
-    FileRole,
-    role_of,
+    file_offsets,
+    log_directory_of,
 )
 from ottla.server.storage.fs.files import FileSystem
 from ottla.server.storage.kraft.recovery_point import read_durable_offset
-from ottla.server.storage.log.inventory import read_inventory
+from ottla.server.storage.log.inventory import Inventory, Loss, read_inventory
+from ottla.server.storage.log.leader_epochs import read_epochs
+from ottla.server.storage.logdir.checkpoint_files import LOG_START_OFFSETS
+from ottla.server.storage.tools.derived_checks import EpochCheck
 from ottla.server.storage.tools.finding import Finding
 from ottla.server.storage.tools.partition_files import PartitionFiles, WholeSegment, read_partition
 from ottla.server.storage.tools.rehearsal import (
+    Expectation,
+    find_absent_offsets,
     find_expectation,
     find_missing,
     has_only_jafka_segments,
     rehearse_opening,
 )
 from ottla.server.storage.tools.repair_metadata import plan_metadata_repair
+from ottla.server.storage.tools.repair_segments import Edit
 from ottla.server.storage.tools.survey import StoredLog, Survey, describe_lost_log
+
+LOST_END: Final = "later records may be lost: the log has lost its end, and after a crash no file shows where that was"
 
 
 @dataclass
 class Verdict:
     findings: list[Finding] = field(default_factory=list)
     remarks: list[Finding] = field(default_factory=list)
+    doubts: list[Finding] = field(default_factory=list)
     has_torn_tail: bool = False
     """True if one of the remarks is an invalid tail."""
+    has_lost_end: bool = False
+    """True if a log has crashed, and one of the doubts is its end."""
+    rebuildable: list[Finding] = field(default_factory=list)
+    """The findings that a repair mends from the log itself, without any loss."""
+    corrections: list[Edit] = field(default_factory=list)
+    """What a repair writes into the fields of a batch that no checksum covers."""
+    unexplained_gaps: list[Loss] = field(default_factory=list)
+    """The offsets that a log with a corrupt inventory lacks."""
 
     def add(self, other: Verdict) -> None:
         self.findings += other.findings
         self.remarks += other.remarks
+        self.doubts += other.doubts
         self.has_torn_tail |= other.has_torn_tail
+        self.rebuildable += other.rebuildable
+
+    def add_rebuildable(self, finding: Finding) -> None:
+        self.findings.append(finding)
+        self.rebuildable.append(finding)
 
     def add_torn_tail(self, path: str, size_bytes: int) -> None:
         remark = f"ends in {size_bytes} bytes of a write that was under way; the next start removes them"
         self.remarks.append(Finding(path, remark, size_bytes))
         self.has_torn_tail = True
-
-
-def is_derived(path: str) -> bool:
-    """True for a file that can be rebuilt from the segments."""
-    name = basename(path)
-    return name == LEADER_EPOCHS or role_of(name) in (FileRole.INDEX, FileRole.PRODUCER_SNAPSHOT)
 
 
 def size_of_segments(survey: Survey) -> int:
@@ -93,7 +113,7 @@ class Verifier:
         """Return what is wrong outside the logs, except for the journals that a repair can apply."""
         survey = self.survey
         findings = [*survey.findings, *survey.journals.remaining, *map(describe_lost_log, survey.lost_logs)]
-        return Verdict(findings, list(survey.remarks))
+        return Verdict(findings, list(survey.remarks), list(survey.doubts))
 
     def verify_log(self, log: StoredLog) -> Verdict:
         try:
@@ -106,17 +126,27 @@ class Verifier:
     def _verify_log(self, log: StoredLog) -> Verdict:
         files = self.survey.files
         expectation = find_expectation(files, log)
+        epochs = EpochCheck(read_epochs(files, log.path), log.point.log_start_offset, log.point.recovery_point)
         found = read_partition(
             expectation.files,
             log.path,
             skips_active_indexes=expectation.is_validated,
             advance=self.advance,
             whole_segments=self.whole_segments,
+            durable_offset=expectation.durable_offset,
+            epochs=epochs,
         )
         verdict = Verdict(found.damage + [one.finding for one in find_missing(log, expectation, found.end_offset)])
-        if files.exists(f"{log.path}/{INVENTORY}") and read_inventory(files, log.path) is None:
-            remark = "is corrupt, so a missing segment can go unnoticed; the next start rebuilds it"
-            verdict.remarks.append(Finding(f"{log.path}/{INVENTORY}", remark))
+        verdict.doubts += found.doubts
+        verdict.has_lost_end = log.has_crashed and _lacks_end(expectation, log, found)
+        if verdict.has_lost_end:
+            verdict.doubts.append(Finding(log.path, LOST_END))
+        if found.displaced is not None:
+            verdict.corrections.append(found.displaced)
+            verdict.add_rebuildable(Finding(found.displaced.path, found.displaced.reason))
+        _judge_inventory(verdict, files, log)
+        if self.whole_segments is None:
+            _judge_epochs(verdict, files, log, epochs)
         if found.jafka_tail is not None and not has_only_jafka_segments(files, log.path):
             # This is only a copy for Jafka's clients, which is cut back to its index whenever it is opened.
             verdict.findings.remove(found.jafka_tail)
@@ -133,9 +163,11 @@ class Verifier:
 
         opening = rehearse_opening(files, log)
         if opening.refusal is not None:
-            verdict.findings = (verdict.findings or [Finding(log.path, opening.refusal)]) + found.derived
+            if verdict.findings == verdict.rebuildable:
+                verdict.findings.append(Finding(log.path, opening.refusal))
+            verdict.findings += found.derived
             return verdict
-        if not verdict.findings and _loses_batches(opening.files, found):
+        if verdict.findings == verdict.rebuildable and _loses_batches(opening.files, found):
             verdict.findings.append(Finding(log.path, "lacks records, so the next start sets the later ones aside"))
         for one in tail if may_be_torn else ():
             if _size_of(opening.files, one.path) <= _size_of(expectation.files, one.path) - one.loses_bytes:
@@ -170,6 +202,45 @@ class Verifier:
         return verdict
 
 
+def _lacks_end(expectation: Expectation, log: StoredLog, found: PartitionFiles) -> bool:
+    """True if the log has been longer. After a crash nothing shows by how much: the durable offset is a lower bound."""
+    files = expectation.files
+    bases = file_offsets(files.list(log.path), LOG_SUFFIX)
+    if not bases:  # the first append notes its leader epoch, long before a checkpoint has the log
+        return bool(read_epochs(files, log.path)) or expectation.durable_offset > 0
+    has_rolled = any(one.next_offset > bases[-1] for one in (read_inventory(files, log.path) or Inventory()).segments)
+    end_offset = found.end_offset if found.tail_start is None else found.tail_start.first_offset
+    return has_rolled or (end_offset or 0) < expectation.durable_offset
+
+
+def _judge_inventory(verdict: Verdict, files: FileSystem, log: StoredLog) -> None:
+    path = f"{log.path}/{INVENTORY}"
+    if not files.exists(path) or read_inventory(files, log.path) is not None:
+        return
+    verdict.add_rebuildable(Finding(path, "is corrupt, so a lost segment can go unnoticed"))
+    epochs = read_epochs(files, log.path)  # retention shortens them, so they begin where the log should
+    start_offset = max(log.point.log_start_offset, epochs[0].start_offset if epochs else 0)
+    verdict.unexplained_gaps = find_absent_offsets(files, log.path, start_offset)
+    for gap in verdict.unexplained_gaps[:1]:
+        problem = f"lacks offset {gap.start}, and only its inventory could show whether that is a loss"
+        verdict.findings.append(Finding(log.path, problem))
+
+
+def _judge_epochs(verdict: Verdict, files: FileSystem, log: StoredLog, epochs: EpochCheck) -> None:
+    match epochs.conflicts:
+        case [only]:  # the batch or the file may be wrong, so only a repair that admits a loss makes them agree
+            verdict.findings.append(Finding(only.path, only.reason))
+            verdict.corrections.append(only)
+        case [first, _] if not epochs.has_falling_epoch:  # one wrong bit changes only one batch
+            verdict.add_rebuildable(Finding(f"{log.path}/{LEADER_EPOCHS}", f"is wrong: {first.reason}"))
+    if epochs.has_unlisted_start:
+        trims = f"{log_directory_of(log.path)}/{LOG_START_OFFSETS}"
+        offset = read_epochs(files, log.path)[0].start_offset
+        finding = Finding(trims, f"may have lost a trim of {log.partition} to offset {offset}; if so, repeat that trim")
+        # A crash can undo a trim that was not yet acknowledged. But a clean shutdown always leaves the file.
+        (verdict.doubts if log.has_crashed or files.exists(trims) else verdict.findings).append(finding)
+
+
 def _loses_batches(opened: FileSystem, found: PartitionFiles) -> bool:
     """True if opening the log removes its last intact batch."""
     return found.last_batch is not None and _size_of(opened, found.last_batch.path) < found.last_batch.end
@@ -179,7 +250,7 @@ def _judge_derived(found: PartitionFiles, before: FileSystem, after: FileSystem)
     verdict = Verdict()
     for one in found.derived:
         if _content_of(before, one.path) == _content_of(after, one.path):
-            verdict.findings.append(one)
+            verdict.add_rebuildable(one)
         else:
             verdict.remarks.append(Finding(one.path, f"{one.problem}; the next start rebuilds or removes it"))
     return verdict
