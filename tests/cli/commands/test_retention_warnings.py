@@ -95,6 +95,26 @@ def test_the_count_includes_older_records_without_a_timestamp(ottla_broker, ottl
     assert "deletes up to 4 records" in ottla(f"configs set topic t retention.ms={DAY_MS}").err
 
 
+def test_offsets_that_compaction_has_emptied_do_not_stop_a_change(ottla_broker, ottla):
+    settings = {"cleanup.policy": "compact,delete", "segment.ms": 60_000, "min.cleanable.dirty.ratio": 0}
+    ottla_broker.create_topic("t", partitions=1, configs=settings)
+    ottla_broker.produce("t", "old", key="a", timestamp_ms=days_ago(3))
+    ottla_broker.produce("t", "new", key="a")
+    ottla_broker.advance(61)
+    ottla_broker.produce("t", "rolls", key="b")
+    ottla_broker.advance(61)
+    assert [record.offset for record in ottla_broker.records("t")] == [1, 2]
+    result = ottla(f"configs set topic t retention.ms={DAY_MS}")
+    assert (result.code, result.err) == (0, "")
+
+
+def test_a_change_stops_if_it_deletes_only_records_without_a_timestamp(ottla_broker, ottla):
+    ottla_broker.create_topic("t", partitions=1)
+    produce_without_timestamps(ottla_broker.address, "t", 3)
+    ottla_broker.produce("t", "v")
+    assert "deletes up to 3 records" in ottla(f"configs set topic t retention.ms={DAY_MS}").err
+
+
 @pytest.mark.parametrize("minutes_ahead", [9, 50])
 def test_a_record_from_the_future_does_not_keep_a_log(ottla_broker, ottla, minutes_ahead):
     ottla_broker.produce("t", "v", timestamp_ms=days_ago(0) + minutes_ahead * 60_000)

@@ -81,17 +81,24 @@ async def find_without_records(admin: Admin, rows: Iterable[PartitionLag]) -> se
     backlogs = {row.partition: offsets for row in rows if row.unread and (offsets := _from_position(row))}
     # Such a backlog ends with a marker. Looking there first avoids reading the topics that have no transactions.
     candidates = await _find_markers(admin, {partition: offsets[-1] for partition, offsets in backlogs.items()})
-    unchecked = {partition: backlogs[partition].start for partition in candidates}
+    return await find_empty(admin, {key: backlogs[key] for key in candidates}, IsolationLevel.READ_COMMITTED)
+
+
+async def find_empty(
+    admin: Admin, ranges: Mapping[TopicPartition, range], isolation: IsolationLevel
+) -> set[TopicPartition]:
+    """Return the partitions in whose range a reader is known to get no record."""
+    unchecked = {partition: offsets.start for partition, offsets in ranges.items()}
     found = set()
     scan_bytes = _FIRST_SCAN_BYTES
     while unchecked:
         positions = dict(unchecked)
-        for partition, data in (await _fetch(admin, positions, scan_bytes, IsolationLevel.READ_COMMITTED)).items():
+        for partition, data in (await _fetch(admin, positions, scan_bytes, isolation)).items():
             batches, _ = split_readable(records_of(data), with_legacy=True)
             reader = RecordReader(batches, positions[partition], aborted=Aborted(aborted_of(data)))
             records = reader.next_records()
             empty_until = records[0].offset if records else reader.next_fetch_offset
-            if empty_until >= backlogs[partition].stop:
+            if empty_until >= ranges[partition].stop:
                 found.add(partition)
             if records or partition in found:
                 del unchecked[partition]

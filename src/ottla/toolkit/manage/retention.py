@@ -18,7 +18,8 @@ from ottla.client.requests.list_offsets import available_offsets
 from ottla.common.config.required_groups import parse_groups, stored_form
 from ottla.common.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import KafkaError
-from ottla.model import TopicPartition
+from ottla.model import IsolationLevel, TopicPartition
+from ottla.toolkit.manage.backlog import find_empty
 from ottla.toolkit.manage.sizes import leader_sizes, partitions_of, total
 from ottla.toolkit.manage.topic_settings import required_in, source_in, topic_settings
 
@@ -197,7 +198,11 @@ async def _find_expiring(
             first_recent = log.stop
         if offsets := range(start, min(log.stop, first_recent, kept_after[partition])):
             expiring[partition] = offsets
-    return expiring
+    # Where no expiring record has a timestamp, compaction may have left none at all. Only a fetch can tell.
+    first_timed = await available_offsets(admin.cluster, expiring, 0)
+    unsure = {key: offsets for key, offsets in expiring.items() if first_timed.get(key, -1) not in offsets}
+    empty = await find_empty(admin, unsure, IsolationLevel.READ_UNCOMMITTED)
+    return {key: offsets for key, offsets in expiring.items() if key not in empty}
 
 
 async def _add_excess(admin: Admin, forecast: Forecast, logs: Mapping[TopicPartition, range], new: Retention) -> None:
