@@ -6,12 +6,13 @@ import pytest
 from playwright.sync_api import expect
 
 from ottla.acls import CLUSTER_NAME, Acl, AclFilter, Operation, Resource
-from ottla.client import ClientProperties, TopicPartition
+from ottla.client import ClientProperties, ProducerSettings, TopicPartition
 from ottla.client.registry import RegistryClient, RegistrySettings, Schema
-from ottla.client.sync import Admin, Producer
+from ottla.client.sync import Admin, Consumer, Producer
 from ottla.common.schemas.wire import frame
 from ottla.common.security.development import create_setup
 from tests.interop.console.actions import follow, main, submit
+from tests.support.polling import wait_until
 from tests.support.registry import CITY, WEIGHT, avro
 from tests.support.web import FREE, serve_with_http
 
@@ -33,7 +34,10 @@ def site(tmp_path_factory):
             def register(subject, name, field):
                 return admin.call(lambda _: registry.register(subject, Schema(avro(name, field)["schema"])))
 
-            yield SimpleNamespace(url=server.url, admin=admin, producer=producer, register=register)
+            def connect(client, **options):
+                return client(server.address, cluster=cluster, **options)
+
+            yield SimpleNamespace(url=server.url, admin=admin, producer=producer, register=register, connect=connect)
 
 
 @pytest.fixture
@@ -108,6 +112,25 @@ def test_changes_of_users_acls_and_settings_need_more_than_describe(page, site, 
     follow(page, "Delete topic")
     submit(page, "Delete topic", {"Type the topic's name to confirm": topic})
     expect(page.get_by_role("status")).to_contain_text("Deleted topic")
+
+
+def test_the_overview_is_not_green_while_a_group_waits_for_a_transaction_of_unknown_age(page, site, grant, topic):
+    for resource in (Resource.TOPIC, Resource.GROUP):
+        grant(resource, topic, "DESCRIBE")
+    grant(Resource.CLUSTER, CLUSTER_NAME, "DESCRIBE_CONFIGS")
+    settings = ProducerSettings(transactional_id=topic, transaction_timeout_ms=600_000)
+    with (
+        site.connect(Producer, settings=settings) as writer,
+        site.connect(Consumer, group=topic, enable_auto_commit=False) as reader,
+    ):
+        reader.subscribe(topic)
+        wait_until(lambda: reader.next_batch(100) or reader.assignment)
+        log_in(page, site, "/")
+        expect(page.locator(".message.good")).to_have_count(1)
+        with writer.transaction():
+            writer.send_and_wait(topic, b"open")
+            expect(main(page)).to_contain_text(f"An open transaction may hold back {topic}.")
+            expect(page.locator(".message.good")).to_have_count(0)
 
 
 @pytest.mark.parametrize("part", ["key", "value"])

@@ -5,7 +5,9 @@ from contextlib import ExitStack
 import pytest
 
 from ottla.client import ProducerSettings, TopicPartition, sync
+from ottla.toolkit.manage import lag_causes
 from ottla.toolkit.manage.lag_causes import STUCK_MS, find_held_groups
+from ottla.toolkit.manage.rules import abort_transaction
 from ottla.toolkit.manage.unread import measure_all_groups
 from tests.cli.harness import Ottla
 from tests.support.polling import wait_until
@@ -24,7 +26,7 @@ def admin(ottla_broker, monkeypatch):
         writer = stack.enter_context(sync.Producer(ottla_broker.address, settings=settings))
         with writer.transaction():
             writer.send("t", b"committed")
-        stack.enter_context(writer.transaction())
+        writer.begin_transaction()
         writer.send_and_wait("t", b"open")
         for name, offset in POSITIONS.items():
             if offset is not None:
@@ -50,6 +52,18 @@ def test_a_group_is_stuck_once_it_has_run_up_to_an_old_transaction(ottla_broker,
     assert stuck == {"slow": False, "idle": False, "at-marker": True, "reached": True, "new": True}
     for api in ("DescribeProducers", "ListTransactions", "DescribeTransactions"):
         assert len(ottla_broker.requests(api)) == 1
+
+
+def test_a_transaction_that_ends_during_the_lookup_holds_nobody_back(admin, monkeypatch):
+    find_owners = lag_causes._find_owners
+
+    async def after_an_abort(client, starts):
+        await abort_transaction(client, "till", (await client.transactions.describe("till")).start_time_ms)
+        return await find_owners(client, starts)
+
+    monkeypatch.setattr(lag_causes, "_find_owners", after_an_abort)
+    measured = admin.call(measure_all_groups)
+    assert not any(admin.call(lambda it: find_held_groups(it, measured, 0)).values())
 
 
 def test_the_list_of_lags_names_the_transaction(ottla_broker, admin, capsys, monkeypatch):

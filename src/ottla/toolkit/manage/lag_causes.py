@@ -52,12 +52,14 @@ class Cause(NamedTuple):
     """One cause. `transaction` is the open one, if the user may describe it.
 
     `is_stuck` means that the group is running, and has read up to a transaction that has been open for `STUCK_MS`.
+    `may_be_stuck` means that it is running, and that the transaction's age is unknown.
     """
 
     kind: CauseKind
     text: str
     transaction: _Transaction | None = None
     is_stuck: bool = False
+    may_be_stuck: bool = False
 
     @property
     def remedy(self) -> str | None:
@@ -104,7 +106,7 @@ async def find_held_groups(
     ends = await available_offsets(admin.cluster, partitions_of(topics) if measured else (), LATEST_TIMESTAMP)
     found = await _find_open_transactions(admin, ends)
     rows = {one.group_id: {row.partition: row for row in one.partitions} | more.awaited for one, more in measured}
-    if any(one.age_ms(now_ms) > STUCK_MS for one in found.values()):
+    if any(one.owner is None or one.age_ms(now_ms) > STUCK_MS for one in found.values()):
         # A group that has waited since its start has no commit there, so only its members show that it reads the
         # partition. That takes a request for each group, so it is asked only now.
         running = [one.group_id for one, _ in measured if one.state in _RUNNING and one.error is None]
@@ -167,6 +169,10 @@ async def _find_open_transactions(admin: Admin, ends: Mapping[TopicPartition, in
             stable = await available_offsets(admin.cluster, ends, LATEST_TIMESTAMP, IsolationLevel.READ_COMMITTED)
             starts = {partition: offset for partition, offset in stable.items() if offset < ends[partition]}
             owners = await _find_owners(admin, starts) if starts else {}
+            # A transaction that has just ended has no owner either, and must not be taken for one of unknown age.
+            unowned = starts.keys() - owners.keys()
+            stable = await available_offsets(admin.cluster, unowned, LATEST_TIMESTAMP, IsolationLevel.READ_COMMITTED)
+            starts = {key: offset for key, offset in starts.items() if stable.get(key, offset) == offset}
     return {partition: _OpenTransaction(offset, owners.get(partition)) for partition, offset in starts.items()}
 
 
@@ -213,7 +219,8 @@ async def _causes_among_transactions(
         if name is None:
             text = f"an open transaction {effect}; see `ottla transactions list`"
         is_stuck = state in _RUNNING and age_ms > STUCK_MS and await _has_reached(admin, held_rows, found)
-        causes.append(Cause(CauseKind.TRANSACTION, text, transaction.owner, is_stuck))
+        may_be_stuck = state in _RUNNING and name is None
+        causes.append(Cause(CauseKind.TRANSACTION, text, transaction.owner, is_stuck, may_be_stuck))
     return causes
 
 

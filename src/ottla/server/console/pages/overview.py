@@ -26,6 +26,7 @@ async def show(visit: Visit) -> Response:
     offline = sum(partition.leader < 0 for partition in partitions)
     with_missed = sorted((group for group in activity.groups if group.missed), key=lambda group: -group.missed)
     stuck = [group for group in activity.groups if group.is_stuck]
+    may_be_stuck = [group.name for group in activity.groups if group.may_be_stuck]
     topics = activity.busiest_topics()[:TOP_ROWS]
     await visit.offers.ask_about_topics([topic.name for topic in topics])
     return visit.render(
@@ -44,10 +45,12 @@ async def show(visit: Visit) -> Response:
         groups=sorted(activity.groups, key=partial(_urgency, visit), reverse=True)[:TOP_ROWS],
         with_missed=with_missed,
         stuck=stuck,
-        looks_well=not (offline or with_missed or stuck),
+        may_be_stuck=may_be_stuck,
+        looks_well=not (offline or with_missed or stuck or may_be_stuck),
     )
 
 
-def _urgency(visit: Visit, group: GroupRow) -> tuple[bool, int, int]:
+def _urgency(visit: Visit, group: GroupRow) -> tuple[bool, int, bool, int]:
     """A group that is blocked, is stuck or has missed records comes first, because its lag can be small or 0."""
-    return bool(visit.health.blockages(group.name)) or group.is_stuck, group.missed, group.lag or 0
+    has_stopped = bool(visit.health.blockages(group.name)) or group.is_stuck
+    return has_stopped, group.missed, group.may_be_stuck, group.lag or 0

@@ -39,6 +39,10 @@ class GroupRow(NamedTuple):
     def is_stuck(self) -> bool:
         return any(cause.is_stuck for cause in self.causes)
 
+    @property
+    def may_be_stuck(self) -> bool:
+        return any(cause.may_be_stuck for cause in self.causes)
+
 
 async def list_groups(admin: Admin, now_ms: int, topic: str | None = None) -> list[GroupRow]:
     """Return the visible groups and then the required ones that never ran, or only the groups that read `topic`."""
