@@ -132,5 +132,5 @@ def test_a_range_that_ends_before_it_starts_is_doubted(start, until, lengths, is
 def test_one_number_for_several_partitions_is_doubted_if_it_skips_records(text, moves, named, ending):
     ranges = {key: range(*move) for key, move in moves.items()}
     names = {"names_topics": named == "topics", "names_partitions": named == "partitions"}
-    expected = [f"each partition has its own offsets, but {ending}"] if ending else []
+    expected = [f"records may be lost, because each partition has its own offsets, but {ending}"] if ending else []
     assert doubts_of(check_one_offset, at(text, RESET), ranges, **names) == expected

@@ -186,7 +186,8 @@ def check_one_offset(
     offset = position.number if position.kind is Anchor.OFFSET else None
     affected = [key for key, move in moves.items() if move.start != move.stop or move.start == offset]
     target = f"moved forward by {position.number}" if offset is None else f"set to {offset}"
-    problem = f"each partition has its own offsets, but {len(affected):,} partitions would be {target}"
+    reason = f"each partition has its own offsets, but {len(affected):,} partitions would be {target}"
+    problem = f"records may be lost, because {reason}"
     if not names_partitions and len({key.partition for key in affected}) > 1:
         doubt(problem, option="select with --partition")
     elif not names_topics and len({key.topic for key in affected}) > 1:

@@ -1,5 +1,6 @@
-// Keeps what was typed into a form until the next page shows whether the form has arrived. If it was turned away, for an
-// ended login or a missing permission, the same user finds it filled in again. Nothing is sent before that user presses the button.
+// Keeps what was typed into a form until the next page shows whether the form has arrived. If it was turned away,
+// for an ended login or a missing permission, the same user finds it filled in again. Nothing is sent before that user
+// presses the button.
 import { find } from "./pages.js";
 
 const KEY = "draft";

@@ -52,7 +52,7 @@ function startTail(tail) {
     skipped += Number(dataset.skipped);
     hasGap ||= "gap" in dataset;
     const kept = body.rows.length === MAX_TAIL_ROWS ? ` · keeping the latest ${MAX_TAIL_ROWS} rows` : "";
-    const skips = hasGap ? "an unknown number" : formatNumber(skipped);
+    const skips = hasGap ? "an unknown number" : `${skipped ? "up to " : ""}${formatNumber(skipped)}`;
     find("#tail-counts").textContent = `${formatNumber(received)} received · ${skips} skipped${kept}`;
   }
 
