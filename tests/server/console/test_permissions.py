@@ -1,5 +1,7 @@
 """The permissions of each page. Each is tried with them, without any one of them, and without a login."""
 
+import html
+import logging
 import re
 from collections import defaultdict
 from typing import NamedTuple
@@ -160,6 +162,40 @@ async def test_a_page_needs_exactly_its_permissions(row):
             replace_acls(services.broker, acls)
             assert await visit(services, ann, row, query), acls
         await check_refusals()  # the session keeps nothing that it has seen
+
+
+@asynchronous
+async def test_no_link_leads_a_reader_to_a_refusal():
+    async with secured() as services:
+        origins = (TOPIC, "described", "hidden")
+        async with Producer(services.running.address, cluster=services.admin.cluster.settings) as producer:
+            for topic in origins:
+                await services.admin.create_topic(topic)
+                await producer.send_and_wait(TOPIC, b"v", headers=[("ottla.dead.origin", f"{topic}-0@0".encode())])
+        await services.admin.groups.commit(GROUP, {TopicPartition(topic, 0): 0 for topic in origins})
+        needs = Needs("READ topic, DESCRIBE topic:described, DESCRIBE group", ANN, NAMES)
+        replace_acls(services.broker, needs.sufficient()[0])
+        ann = await services.visitor(await services.console(), "ann")
+        links, seen = ["/"], set()
+        while links:
+            page = await ann.get(links.pop())
+            assert page.status_code != 403, page.url
+            for href in re.findall(r'<a [^>]*href="([^"#]+)"', page.text):
+                link = page.url.join(html.unescape(href))
+                if link.path not in seen:
+                    seen.add(link.path)
+                    links.append(link)
+        assert {f"/topics/{TOPIC}/records/0/2", "/topics/described/partitions", "/groups/members"} <= seen
+
+
+@asynchronous
+async def test_looking_up_the_permissions_on_the_cluster_logs_no_denial(caplog):
+    async with secured() as services:
+        console = await services.console()
+        with caplog.at_level(logging.INFO, "ottla.server.broker.security.authorizer"):
+            ann = await services.visitor(console, "ann")
+            assert "ACLs" not in (await ann.get("/topics")).text
+        assert "access denied" not in caplog.messages
 
 
 @asynchronous

@@ -3,10 +3,11 @@
 This only spares the visitor a form that would fail. The broker still decides each request.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
+from ottla.server.console.dead_letters import Failure
 from ottla.toolkit.manage.permissions import Forbidden, forbidden_on_group, forbidden_on_topics
 
 
@@ -23,6 +24,9 @@ class Offers:
         if unknown := set(topics) - self._on_topics.keys():
             self._on_topics |= await forbidden_on_topics(self._admin, unknown)
 
+    async def ask_about_origins(self, failures: Iterable[Failure | None]) -> None:
+        await self.ask_about_topics([one.origin.topic for one in failures if one and one.origin])
+
     async def ask_about_group(self, group_id: str) -> None:
         self._on_group = await forbidden_on_group(self._admin, group_id)
 
@@ -35,7 +39,8 @@ class Offers:
         return not every or any(Operation.WRITE not in forbidden for forbidden in every.values())
 
     def on_topic(self, topic: str, operation: str) -> bool:
-        return Operation[operation] not in self._on_topics.get(topic, ())
+        """Every page of a topic also needs Describe."""
+        return {Operation[operation], Operation.DESCRIBE}.isdisjoint(self._on_topics.get(topic, ()))
 
     def on_group(self, operation: str) -> bool:
         return Operation[operation] not in self._on_group

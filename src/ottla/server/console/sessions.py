@@ -27,7 +27,7 @@ VERIFY_SECONDS: Final = 5
 WORK_VERIFY_SECONDS: Final = 1
 """How often they are checked during a resend or a download."""
 PERMISSIONS_SECONDS: Final = 60
-"""How often the permissions on the cluster are read for the sidebar. A broker may log each reading as a denial."""
+"""How often the permissions on the cluster are read for the sidebar. Apache Kafka may log each reading as a denial."""
 PERMISSIONS_WAIT_SECONDS: Final = 2.0
 """How long a page waits for them. During an outage, it must still show the brokers' problems."""
 

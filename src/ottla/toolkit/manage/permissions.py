@@ -6,6 +6,7 @@ A dry run predicts its refusals from this, and the console hides what would fail
 from collections.abc import Collection
 from contextlib import suppress
 from functools import cache
+from typing import Final
 
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
@@ -18,6 +19,8 @@ from ottla.common.protocol.primitives import EncodeError
 from ottla.errors import ClusterAuthorizationFailed, GroupAuthorizationFailed, KafkaError, TopicAuthorizationFailed
 
 type Forbidden = frozenset[Operation]
+
+_TOPIC_DENIED: Final = TopicAuthorizationFailed.code
 
 
 async def require_api(admin: Admin, api_key: ApiKey) -> None:
@@ -34,7 +37,10 @@ async def forbidden_on_topics(admin: Admin, topics: Collection[str] | None) -> d
     )
     with suppress(KafkaError, EncodeError):
         response = await admin.cluster.call(ApiKey.METADATA, request, MetadataResponse)
-        return {str(row.name): _forbidden(row.topic_authorized_operations) for row in response.topics}
+        return {
+            str(row.name): _forbidden(0 if row.error_code == _TOPIC_DENIED else row.topic_authorized_operations)
+            for row in response.topics
+        }
     return {}
 
 
@@ -50,7 +56,7 @@ async def forbidden_on_group(admin: Admin, group_id: str) -> Forbidden:
 
 
 async def forbidden_on_cluster(admin: Admin) -> Forbidden:
-    """A broker logs this as a denial if the user may not describe the cluster."""
+    """Apache Kafka logs this as a denial if the user may not describe the cluster."""
     request = DescribeClusterRequest(include_cluster_authorized_operations=True)
     with suppress(KafkaError):
         response = await admin.cluster.call(ApiKey.DESCRIBE_CLUSTER, request, DescribeClusterResponse)

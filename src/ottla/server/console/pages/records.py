@@ -67,6 +67,7 @@ async def index(visit: Visit) -> Response:
     except (Rejected, SearchError, InvalidTime, TopicAuthorizationFailed, CorruptMessage, InvalidRecord) as error:
         found, problem = Found([], {}, False, Unexamined()), explain(error)  # keep the tabs and the search form
     cursor = {key: rest.stop if search.is_newest_first else rest.start for key, rest in found.rest.items()}
+    await visit.offers.ask_about_origins(row.failure for row in found.rows)
     return await render_topic(
         visit,
         topic,
@@ -112,6 +113,7 @@ async def tail(visit: Visit) -> Response:
     expired = sum(max(0, log.start - seen.get(key, log.start)) for key, log in logs.items())
     found = await visit.while_connected(browse(visit.admin.cluster, fresh, search, selection.decoder_of(visit)))
     cursor = selection.format_cursor(visit, seen | ends)
+    await visit.offers.ask_about_origins(row.failure for row in found.rows)
     return await render_topic(
         visit,
         topic,
@@ -184,6 +186,7 @@ async def show(visit: Visit) -> Response:
     view = visit.text("view", "auto")
     parts = dict(zip(("key", "value"), await selection.decoder_of(visit).decode(record), strict=True))
     outcomes = await _outcomes(visit, [write_of(run, record)])
+    await visit.offers.ask_about_origins([failure_of(record)])
     return await render_topic(
         visit,
         topic,

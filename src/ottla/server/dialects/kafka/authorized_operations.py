@@ -25,6 +25,6 @@ def authorized_operations(context: RequestContext, resource: Resource, name: str
     supported = _SUPPORTED[resource]
     if context.authorizer is None:
         return supported
-    if resource is Resource.CLUSTER and not context.allows(Operation.DESCRIBE, resource):
+    if resource is Resource.CLUSTER and not context.allows(Operation.DESCRIBE, resource, log=False):
         return 0
     return _bits(*(one for one in Operation if supported >> one & 1 and context.allows(one, resource, name, log=False)))
