@@ -191,7 +191,7 @@ class ParquetInput:
                 record.key, record.value = row["_raw_key"], row["_raw"]
                 yield record
                 continue
-            if row and not is_no_receipt(record):  # type: ignore[arg-type]
+            if row and not is_no_receipt(record):
                 record.value = b""  # a replay's receipt has no fields, so no schema would take it
                 yield record
                 continue

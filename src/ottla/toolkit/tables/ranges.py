@@ -5,13 +5,13 @@ The client's background loop fetches them, so callers may be on any thread, or i
 
 import sys
 import threading
-from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Collection, Generator, Iterable, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from itertools import chain
-from typing import Final, cast
+from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.arguments.validation import conform
@@ -56,9 +56,6 @@ type Bound = int | str | datetime | Mapping[int, int] | Position | None
 _COMMITTED: Final = IsolationLevel.READ_COMMITTED
 _POLICY: Final = "cleanup.policy"
 _has_progress: Final = threading.Event()
-
-is_data: Final = cast(Callable[[Record], bool], is_no_receipt)
-"""It looks only at the headers, which a stored record has too."""
 
 
 @dataclass
@@ -193,7 +190,8 @@ class TopicSource:
                 read_ranges(admin.cluster, ranges, _COMMITTED, partition_bytes=PARTITION_BYTES)
             ) as runs:
                 async for partition, records, _ in runs:
-                    chunk.add(partition.partition, records if keeps_receipts else list(filter(is_data, records)))
+                    rows = records if keeps_receipts else list(filter(is_no_receipt, records))
+                    chunk.add(partition.partition, rows)
                     done[partition] = records[-1].offset + 1 - ranges[partition].start
                     if chunk.is_full:
                         yield chunk

@@ -17,6 +17,7 @@ from typing import Any, Final, Self
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.common.records.record import Record
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.toolkit.search.fetching import Ranges, count
@@ -38,7 +39,7 @@ from ottla.toolkit.tables.inference import TableInference
 from ottla.toolkit.tables.latest import has_history, latest_of
 from ottla.toolkit.tables.names import RECORD_COLUMNS, RESERVED
 from ottla.toolkit.tables.notation import Notation
-from ottla.toolkit.tables.ranges import RecordChunk, TopicSource, is_data
+from ottla.toolkit.tables.ranges import RecordChunk, TopicSource
 from ottla.toolkit.tables.sampling import ScanOptions, decoders_for, learn
 from ottla.toolkit.tables.sparse import AbsentNames
 from ottla.toolkit.tables.string_types import Rules
@@ -444,11 +445,11 @@ class TopicScan:
         """Return the keys and values by part, and the problems by position. Raises `RecordMismatch`."""
         parts: dict[str, pa.Array] = {}
         problems: dict[int, str] = {}
-        has_receipts = not all(map(is_data, chunk.records))
+        has_receipts = not all(map(is_no_receipt, chunk.records))
         for part, target in self._targets.items():
             records = chunk.records
             if has_receipts and not self._is_plain(part):  # their bytes have no format, so they are read as null
-                records = [one if is_data(one) else Record(one.offset, one.timestamp, None, None) for one in records]
+                records = [one if is_no_receipt(one) else Record(one.offset, 0, None, None) for one in records]
             parts[part], found = self.decoders[part].decode(records, target, stops_early=stops_early)
             problems |= {at: f"the {part} does not fit: {problem}" for at, problem in found.items()}
         if problems and stops_early:

@@ -5,7 +5,7 @@ Later releases must read both, so the names of the headers and the bytes that `l
 
 import hashlib
 import re
-from typing import Final
+from typing import Final, Protocol
 
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.producer.new_record import NewRecord
@@ -29,6 +29,11 @@ TOPIC_CONFIGS: Final = {"retention.ms": UNLIMITED}
 
 _ORIGIN_FORM: Final = re.compile(r"(.+)-([0-9]{1,10})@([0-9]{1,19})")
 _TIMESTAMP_FORM: Final = re.compile(r"-?[0-9]{1,19}")
+
+
+class _HasHeaders(Protocol):
+    @property
+    def headers(self) -> Headers: ...
 
 
 def place_of(record: ConsumerRecord) -> str:
@@ -93,6 +98,6 @@ def receipt_of(letter_id: bytes, topic: str, partition: int) -> NewRecord[bytes,
     return NewRecord(topic, b"", letter_id, partition, [(REPLAYED, letter_id)])
 
 
-def is_no_receipt(record: ConsumerRecord) -> bool:
-    """Return whether a handler may get this record."""
+def is_no_receipt(record: _HasHeaders) -> bool:
+    """Return whether a record is data, which a handler or a table may get."""
     return not record.headers or record.headers[0][0] != REPLAYED
