@@ -110,6 +110,7 @@ def test_a_row_of_units_is_shown_with_an_option_for_each_reading(load):
         "item,price\ntea,$5\nrefund,($2)\nTotal,$3\n",
         "region,sales,tax\nnorth,10,\nsouth,25,2\nTotal sales,35,2\n",
         "item,cents\ntea,10\ncake,20\nTotal,30\n",
+        "item,sold\ntea,1\ncake,2\nTotal,3\n",
         "item,share\ntea,40%\ncake,60%\nSum,100%\n",
     ],
 )
@@ -192,6 +193,7 @@ def test_a_footer_that_is_longer_than_the_table_is_refused(load, count):
         "team,goals\nAjax,3\nBrest,7\nAll Stars,10\n",
         "team,goals\nAjax,3\nBrest,7\nSummer XI,10\n",
         "company,stations,staff\nShell,3,9\nBP,7,4\nTotal Energies,10,8\n",
+        "company,stations,closed\nShell,3,0\nBP,7,0\nTotal Energies,10,8\n",
         "id,count,rest\n1,1,5\n2,2,6\n3,3,\n",
         "country,2024,2025\nCZ,5,6\nDE,7,8\n",
         "country,2026-05-04\nCZ,5\nDE,7\n",

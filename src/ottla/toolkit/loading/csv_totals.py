@@ -77,7 +77,7 @@ class Totals:
         return int(len(counts) >= 2 and all(counts) and max(counts) >= 3)
 
     def _addends(self, row: Sequence[str], times: int, *, has_label: bool) -> Iterator[int]:
-        """For each number, yield how many add up to it, or 0. Leave out sums of zero, and the row's own number."""
+        """For each number, yield how many add up to it, or 0. Leave out 0 below zeros, and the row's own number."""
         for index, cell in enumerate(row):
             sums, counts = self._sums_with(index), []
             for mark, numbers in _numbers([cell], sums).items():
@@ -86,7 +86,9 @@ class Totals:
                 step = 1 if has_label else (last - (first or 0)) / (self._count - 1)
                 has_counted_up = 2 * total == self._count * (2 * last - step * (self._count - 1))
                 is_next = numbers == [last + step] or (index == 0 and step == 1 and first in (0, 1))
-                if numbers and abs(total) > 1e-9 and not (has_counted_up and is_next):
+                # Beside a label, only the first column numbers the rows. So `Total,3` below 1 and 2 is their sum.
+                is_row_number = has_counted_up and is_next and (index == 0 or not has_label)
+                if numbers and (numbers[0] or abs(total) > 1e-9) and not is_row_number:
                     is_sum = math.isclose(numbers[0], total / times) or numbers[0] == round(total / times, 2) != 0
                     counts.append(addends if is_sum else 0)
             if counts:
