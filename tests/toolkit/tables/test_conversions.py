@@ -5,8 +5,10 @@ import random
 from decimal import Decimal
 
 import duckdb
+import pyarrow as pa
 import pytest
 
+from ottla.toolkit.tables.errors import TableError
 from ottla.toolkit.tables.printing import json_texts
 from ottla.toolkit.tables.queries.planner import Planner
 from tests.toolkit.tables.harness import Topic, cells, columns, hidden
@@ -53,6 +55,12 @@ def first_cells(rows):
         ("select (select v from t where n = 1)", '"3.1"'),
         ("select v from t union all select v from u", '"3.1" "3.11" "3.9" "3.1" "3.25"'),
         ("select v from t where v like '%9' union all select v from u", '"3.9" "3.1" "3.25"'),
+        ("select v from t union all select 'total'", '"3.1" "3.11" "3.9" "total"'),
+        ("select any_value(v) from t", '"3.1"'),
+        ("select mode(w) from t where n = 2", '"3.10"'),
+        ("select approx_count_distinct(w) from t", "3"),
+        ("select fees from t where len(fees) = 1", '["3.1"]'),
+        ("select array_to_string(fees, ' ') from t", '"10 9" "3.1" ""'),
         ("select 'v' || v || name from t", '"v3.1b" "v3.11A" "v3.9"'),
         ("select string_agg(v, ' ' order by n) from t", '"3.1 3.11 3.9"'),
         ("select n from t where v = '3.14' or id in ('007', '42')", "2"),
@@ -133,14 +141,42 @@ def test_a_field_that_is_treated_as_text_is_not_ordered_as_text(ask, warned):
     assert (ask(TOPICS, "select id from t where id like '%' order by id::int limit 1"), warned) == ([["7"]], [])
 
 
+@pytest.mark.parametrize("other", [["2026-05-04", "unknown"], ["5/4/2026 0:00", "5/14/2026 0:00"]])
+def test_a_date_is_joined_with_text_that_duckdb_cannot_cast(ask, warned, other):
+    topics = TOPICS | {"u": columns(day=other)}
+    assert (ask(topics, "select n from t join u using (day)"), warned) == ([[1]], [])
+
+
+def test_a_date_is_not_joined_as_text_with_dates_in_an_ambiguous_notation(ask):
+    with pytest.raises(TableError, match="is ambiguous; add --time-format"):
+        ask(TOPICS | {"u": columns(day=["5/4/2026", "1/2/2026"])}, "select n from t join u using (day)")
+
+
 def test_an_option_converts_all_fields_or_none(ask):
     assert ask(TOPICS, "select id, ok, name from t where n = 3", infer_types=True) == [[100, True, ""]]
     assert ask(TOPICS, "select max(id), count(price) from t", infer_types=False) == [["7", 3]]
 
 
-def test_a_workbook_gets_numbers_unless_they_are_text_or_may_be_versions(ask):
-    query = "select paid, w, id, day from t where id = '7'"
-    assert ask(TOPICS, query, is_for_workbook=True) == [[Decimal("10.5"), "3.1", "7", "2026-05-04"]]
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("select paid from t", "10.5 9.0 null"),
+        ("select paid from t where paid <> 'NA'", "10.5 9.0"),
+        ("select id from t where id in ('007', '42')", "42"),
+        ("select id from t union all select qty from u", "7 42 100 100 9"),
+        ("select mixed from t", "2.2 null 10.0"),
+        ("select w from t where n = 2", '"3.10"'),
+        ("select code from u where qty = 9", '"42"'),
+        ("select id::varchar from t", '"7" "42" "100"'),
+    ],
+)
+def test_a_workbook_gives_printed_fields_the_types_of_an_export(ask, text, expected):
+    assert first_cells(ask(TOPICS, text, is_for_workbook=True)) == expected
+
+
+@pytest.mark.parametrize("options", [{"infer_types": False}, {"types": {"id": pa.string()}}])
+def test_an_option_keeps_a_field_as_text_in_a_workbook(ask, options):
+    assert ask(TOPICS, "select id from t where n = 1", is_for_workbook=True, **options) == [["7"]]
 
 
 @pytest.mark.parametrize("table", ["'{}'", "read_csv('{}') as labels"])
@@ -173,6 +209,7 @@ def test_a_field_may_have_any_name(ask):
     [
         ("select * from t order by 150", "1.5"),
         ("select sum(columns('c.*')) from t", Decimal("11.75")),
+        ("select c0, sum(columns('c1.*')) from t group by 1 order by 2", "1.5"),
         ("select count(*) from t where columns('c.*') like '1%'", 2),
         ("select c0, sum(c1), max(c2) from t where c3 like '1.%' group by 1", "1.5"),
     ],

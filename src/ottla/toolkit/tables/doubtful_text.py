@@ -110,7 +110,12 @@ class DoubtfulText:
         if self._example and self._are_short_dates and not self._notations_of_values.found:
             return False
         are_mostly_values = self._values > 0 or self._distinct_values > 0
-        return not self.are_codes and (are_mostly_values or bool(self._notations_of_all.found))
+        return not self.are_codes and (are_mostly_values or self.has_notation)
+
+    @property
+    def has_notation(self) -> bool:
+        """Whether some notation reads all cells."""
+        return bool(self._notations_of_all.found)
 
     @property
     def certain_notation(self) -> Notation | None:

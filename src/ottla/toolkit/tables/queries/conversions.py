@@ -15,7 +15,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from itertools import product
+from itertools import filterfalse, product
 from typing import Final
 
 import pyarrow as pa
@@ -55,6 +55,7 @@ class Conversions:
         marked = sorted(self._texts | self._json | optional | offsets)
         self._fields = {f"field {number}": field for number, field in enumerate(marked)}
         self.uses: dict[Field, Use] = defaultdict(lambda: Use(0))
+        self._joined_with_text: set[Field] = set()
         self._adopt({field: f"ENUM('{mark}')" for mark, field in self._fields.items()})
 
     def _adopt(self, types: _Types) -> None:
@@ -87,7 +88,9 @@ class Conversions:
             plan = self._planner.plan(types)
             changed = self._after_error(types, plan.error) if plan.refusal else self._with_shared_marks(types, plan)
             if plan.refusal and self._planner.is_spent:
-                changed = _without(changed, self._convertible)
+                # The fields at fault are unknown. In `sum(columns('q.*')) group by zip`, they are not the named ones.
+                rest = self._convertible & changed.keys()
+                changed = _without(changed, set(filterfalse(self._is_named, rest)) or rest)
             if changed == types:
                 return plan, types
             types = changed
@@ -133,31 +136,44 @@ class Conversions:
 
     # ---- the decision
 
-    def choose(self, *, converts_printed: bool) -> None:
-        """Take the fields that stay out of their scans' inference. `converts_printed` is for a workbook."""
+    def choose(self) -> None:
+        """Take the fields that stay out of their scans' inference."""
         if self.plan.error or self._words.describes:
             return
         stuck = []  # the query cannot run with these converted, or would take `'007'` for 7
         for field, kind in self._types.items():
             if kind == "VARCHAR" or (Use.EQUALS_CODE in self.uses[field] and self._has_numerals(field)):
                 stuck.append(field)
-            elif converts_printed and self.uses[field] in Use.GROUP and not self._version_in(field):
-                self.uses[field] |= Use.COUNT
         wanted = self._wanted(stuck)
         while culprits := self._culprits(sorted(wanted), self._cannot_convert):
             stuck += culprits
             wanted = self._wanted(stuck)
         nulled = {field for field, use in wanted.items() if self._needs_only_nulls(field, use)}
-        self._adopt(_without(self._types, wanted.keys() - nulled))
+        converted = wanted.keys() - nulled
+        self._joined_with_text = {field for pair in self._pairs() if pair - converted for field in pair & converted}
+        self._adopt(_without(self._types, converted))
         staying = self._types.keys() & self._readings.keys()
         kept = [field for field in staying if field in self._convertible or self.uses[field] in Use.GROUP | Use.TEXT]
         for topic, scan in self._scans.items():
             scan.keep({field[1]: self._stored(field, is_nulled=field in nulled) for field in kept if field[0] == topic})
 
+    def keep_joined_with_text(self) -> bool:
+        """Stop converting the fields that are compared with a field of text, and return whether there were any.
+
+        A date is converted at first, so that it equals the text `2026-5-4`. But DuckDB fails at text such as `unknown`.
+        """
+        for topic, path in self._joined_with_text:
+            self._scans[topic].keep({path: self._stored((topic, path), is_nulled=False)})
+        return bool(self._joined_with_text)
+
+    def _pairs(self) -> list[set[Field]]:
+        """Return the fields that are tested for equality with each other."""
+        return [{self._fields[mark] for mark in marks & self._fields.keys()} for marks in self.plan.equalities]
+
     def _wanted(self, stuck: Collection[Field]) -> dict[Field, Use]:
         """Return the fields that have a use which converts, with their uses."""
         uses = {field: self.uses[field] for field in self._convertible.difference(stuck) if field in self._types}
-        pairs = [set(map(self._fields.get, marks)) for marks in self.plan.equalities]
+        pairs = self._pairs()
         for pair in pairs * len(pairs):  # both sides of `a = b` get one type, and so does `c` in a later `b = c`
             for field, other in product(uses.keys() & pair, pair):
                 uses[field] |= uses[other] & (_AS_TEXT | _NEEDS_VALUES) if other in uses else Use.EQUALS_TEXT
@@ -178,7 +194,7 @@ class Conversions:
 
     def _stored(self, field: Field, *, is_nulled: bool) -> Reading | None:
         """A mix of JSON's numbers and strings is read as strings, unless it is only printed."""
-        source, is_in_union = self._readings[field].source, "," in self._types[field]
+        source, is_in_union = self._readings[field].source, "," in self._types.get(field, "")
         if is_nulled or (source == JSON and (self.uses[field] or is_in_union)):
             return Reading(pa.string(), source=source, missing=MISSING_OR_NAN if is_nulled else frozenset())
         return None
@@ -191,6 +207,13 @@ class Conversions:
 
     def _version_in(self, field: Field) -> str | None:
         return self._readings[field].version if field in self._readings else None
+
+    def printed_fields(self) -> dict[str, list[Field]]:
+        """Return the columns of the result that show fields as they are stored, each with those fields."""
+        if self.plan.error:
+            return {}
+        marks = self._planner.marks_of_result(self._types)
+        return {name: [self._fields[mark] for mark in own & self._fields.keys()] for name, own in marks.items()}
 
     @property
     def converts_numerals(self) -> bool:

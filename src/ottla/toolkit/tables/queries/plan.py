@@ -25,7 +25,7 @@ NUMBER_MARK: Final = "DECIMAL(29,7)"
 
 _CARRIES: Final = re.compile(
     r"LOGICAL_(PROJECTION|AGGREGATE_AND_GROUP_BY|WINDOW|UNNEST)|BOUND_UNNEST|struct_(extract|pack|insert)(_at)?|row"
-    r"|(array|list)_extract|map_extract_value|first|last|list|array_agg|WINDOW_(LAG|LEAD|\w+_VALUE)"
+    r"|(array|list)_extract|map_extract_value|first|last|any_value|list|array_agg|WINDOW_(LAG|LEAD|\w+_VALUE)"
 )
 _EQUALS: Final = re.compile(r"COMPARE_(EQUAL|NOTEQUAL|(NOT_)?(IN|DISTINCT_FROM))|(list_)?contains")
 _ORDERS: Final = re.compile(
@@ -34,7 +34,8 @@ _ORDERS: Final = re.compile(
 _PICKS: Final = re.compile(r"arg_?m(in|ax).*|m(in|ax)_by")
 """These return their first argument, and order by the second."""
 _CONCATENATES: Final = re.compile(r"\|\||concat(_ws)?|string_agg|group_concat|listagg")
-_COUNTS: Final = re.compile(r"count|any_value|OPERATOR_IS_(NOT_)?NULL")
+_COUNTS: Final = re.compile(r"count|approx_count_distinct|mode|histogram|OPERATOR_IS_(NOT_)?NULL")
+_MEASURES: Final = re.compile(r"len|(array_)?length|cardinality")
 _SCALAR: Final = re.compile(r"\w*INT|DECIMAL|DOUBLE|BOOLEAN|DATE|TIME")
 _EXTRACTS_TEXT: Final = re.compile(r"->>|json_extract_(string|path_text)")
 
@@ -92,6 +93,9 @@ class Plan:
         self.error: str = result.get("error_message", "")
         self.refusal = f"Binder Error: {self.error}" if result.get("error_type") == "binder" else ""
         for node in self.nodes:
+            if node.get("type") in ("LOGICAL_UNION", "LOGICAL_EXCEPT", "LOGICAL_INTERSECT"):
+                self._read_union(node)
+        for node in self.nodes:
             if not self.is_implicit_cast(node):  # what uses its result uses the field
                 self._read(node)
             elif _SCALAR.match(node["return_type"]["id"]) and (cast := _constant_text(node["children"][0])) is not None:
@@ -106,7 +110,7 @@ class Plan:
 
     def is_implicit_cast(self, node: Node) -> bool:
         """A cast that DuckDB adds has the position of its operand, which may be a cast that the query has."""
-        if node.get("type") != "OPERATOR_CAST":
+        if node.get("type") != "OPERATOR_CAST" or node.get("is_meant"):
             return False
         position, (operand,) = node.get("query_location", -1), node["children"]
         return position not in self._written_casts or position == operand.get("query_location")
@@ -114,14 +118,19 @@ class Plan:
     def _uncast(self, node: Node) -> Node:
         return self._uncast(node["children"][0]) if self.is_implicit_cast(node) else node
 
+    def _read_union(self, node: Node) -> None:
+        for column in zip(*(child.get("expressions", ()) for child in node["children"]), strict=False):
+            casts = list(filter(self.is_implicit_cast, column))
+            if any(_is_text(self._uncast(one)) for one in column):
+                for cast in casts:  # beside text such as `'total'`, a field becomes text whatever its type
+                    cast["is_meant"] = True
+            else:
+                self.unions.append({mark for cast in casts for mark in _marks_of(self._uncast(cast))})
+
     def _read(self, node: Node) -> None:
         name = name_of(node)
         members = [(key, one) for key, value in node.items() for one in (value if type(value) is list else [value])]
         operands = [(key, one) for key, one in members if type(one) is dict and "expression_class" in one]
-        if name in ("LOGICAL_UNION", "LOGICAL_EXCEPT", "LOGICAL_INTERSECT"):
-            columns = zip(*(child.get("expressions", ()) for child in node["children"]), strict=False)
-            casts = (filter(self.is_implicit_cast, column) for column in columns)
-            self.unions += [{mark for one in column for mark in _marks_of(self._uncast(one))} for column in casts]
         for mark in MARK.findall(_constant_text(node) or ""):  # the result of `typeof`
             self.uses[mark] |= Use.OTHER
         for position, (key, operand) in enumerate(operands):
@@ -175,8 +184,10 @@ def _use_by(node: Node, key: str, position: int, *, is_cast: bool) -> Use:
     if name == "OPERATOR_CAST":
         is_text = _is_text(node) and not node["return_type"].get("type_info")  # JSON is text with an alias
         return Use.TEXT if is_text else Use.CAST
-    if _CONCATENATES.fullmatch(name):
+    if _CONCATENATES.fullmatch(name) or (name == "list_aggr" and is_cast):  # the latter is `array_to_string`
         return Use.TEXT
+    if _MEASURES.fullmatch(name):  # the length of a string, or else of a list or a map
+        return Use.TEXT if is_cast else Use(0)
     is_distinct = node.get("aggregate_type") == "DISTINCT" or node.get("distinct")  # the latter in a window
     grouping = Use.GROUP if is_distinct or name in ("mode", "histogram") else Use(0)
     if _COUNTS.fullmatch(name):

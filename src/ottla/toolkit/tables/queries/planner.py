@@ -95,6 +95,13 @@ class Planner:
         self._latest = types, Plan(text, self._written_casts, self._seen)
         return self._latest[1]
 
+    def marks_of_result(self, types: Mapping[Field, str]) -> dict[str, set[str]]:
+        """Return the columns of the result whose type is a mark, if the fields have these types."""
+        self.plan(types)
+        result = self.database.sql(self._text).select("*")  # which makes repeated column names distinct
+        columns = zip(result.columns, result.types, strict=True)
+        return {name: set(kind.children[0][1]) for name, kind in columns if kind.id == "enum"}
+
 
 def _members(members: Any, path: Path, types: Mapping[Path, str]) -> str:
     """Spell columns, or the fields of a struct. Each comes as Arrow's field, and its name and type in DuckDB."""

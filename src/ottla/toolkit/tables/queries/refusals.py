@@ -62,6 +62,12 @@ class Refusal:
         """Convert the fields at fault that only one notation can read, and return whether there were any."""
         return use_notations(self._scan, self._texts)
 
+    @property
+    def is_failed_cast(self) -> bool:
+        """Whether DuckDB has failed at a string, other than a number or a time in a notation that an option reads."""
+        has_notation = any(text.has_notation for text in self._texts.values())
+        return self._problem.startswith("Conversion Error") and not has_notation
+
     def hints(self, words: Words) -> Iterator[str]:
         scan, problem = self._scan, self._problem
         json_texts, texts = (self._having(Use.OTHER | Use.CAST, scan.paths_of(kind)) for kind in (JSON, pa.string()))

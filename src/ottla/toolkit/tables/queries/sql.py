@@ -7,6 +7,7 @@ the query runs again. So the result waits in a file until it is complete, and no
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from itertools import count
 from tempfile import SpooledTemporaryFile
 from threading import Lock
@@ -23,6 +24,7 @@ from ottla.toolkit.tables.errors import RecordMismatch, TableError
 from ottla.toolkit.tables.queries.conversions import Conversions
 from ottla.toolkit.tables.queries.planner import Planner
 from ottla.toolkit.tables.queries.refusals import Refusal, explained
+from ottla.toolkit.tables.queries.result_types import Printed, typed_result
 from ottla.toolkit.tables.queries.rounding import INTERPOLATES, rounding_in
 from ottla.toolkit.tables.queries.statements import checked_query, quoted
 from ottla.toolkit.tables.queries.stops import Stops, listed
@@ -71,17 +73,22 @@ def query(
             attempt = _Attempt(text, topics, scratch, is_for_workbook)
             if (schema := attempt.run(set(named), result)) is not None:
                 attempt.report_doubts()
-                result.seek(0)
-                yield schema, (_viewed_as(batch, schema) for batch in pa.ipc.open_stream(result))
+                read_rows = partial(_read_rows, result, schema)
+                yield typed_result(schema, read_rows, attempt.printed) if attempt.printed else (schema, read_rows())
                 return
 
 
 class _Attempt:
-    """One run of a query, with the columns that the scans have now."""
+    """One run of a query, with the columns that the scans have now.
+
+    Attributes:
+        printed: For a workbook, the columns of the result that still need a type.
+    """
 
     def __init__(self, text: str, topics: QueryTopics, scratch: str, is_for_workbook: bool) -> None:
         self._text, self._words, self._topics, self._scratch = text, Words(text), topics, scratch
         self._is_for_workbook = is_for_workbook
+        self.printed: Printed = {}
         self._opened: dict[str, TopicScan] = {}
         self._streams: dict[str, _Stream] = {}
         self._errors: list[Exception] = []
@@ -111,6 +118,8 @@ class _Attempt:
             conversions = self._conversions
             refusals = [Refusal(str(error), *each, conversions) for each in self._opened.items()] if conversions else []
             if any([refusal.use_notations() for refusal in refusals]):
+                return None
+            if conversions and all(one.is_failed_cast for one in refusals) and conversions.keep_joined_with_text():
                 return None
             raise TableError(explained(str(error), refusals, self._words)) from None
         if schema is None or not self._words.reads_rows:
@@ -147,6 +156,9 @@ class _Attempt:
                     raise _Refusal(f"no topic of the query has a field {unknown[0]!r}; the first has {known}")
                 names, kinds = relation.columns, relation.types
                 exported = _write_rows(relation, result)
+                if self._is_for_workbook and self._topics.options.infers and self._words.reads_rows:
+                    for name, fields in conversions.printed_fields().items():
+                        self.printed[name] = [(self._opened[topic], path) for topic, path in fields]
         except (duckdb.Error, pa.ArrowException, OSError) as error:  # Arrow reports a stream's error as the last two
             raise self._errors[0] if self._errors else _Refusal(str(error)) from None
         return pa.schema(zip(names, map(_with_json, exported, kinds, strict=False), strict=True))
@@ -165,7 +177,7 @@ class _Attempt:
             conversions = self._conversions = Conversions(planner, self._opened, self._words)
             if missing := self._missing_in(conversions.plan.error):
                 continue
-            conversions.choose(converts_printed=self._is_for_workbook)
+            conversions.choose()
             for name, scan in self._opened.items():
                 self._streams[name] = _Stream(scan, Stops(name, scan, self._words, conversions), self._errors)
                 database.register(name, self._streams[name])
@@ -300,6 +312,11 @@ def _write_rows(relation: Any, file: Any) -> list[pa.DataType]:
         for batch in rows:
             writer.write_batch(batch)
         return list(rows.schema.types)
+
+
+def _read_rows(file: Any, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
+    file.seek(0)
+    return (_viewed_as(batch, schema) for batch in pa.ipc.open_stream(file))
 
 
 def _with_json(kind: pa.DataType, original: Any) -> pa.DataType:
