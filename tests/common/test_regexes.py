@@ -126,7 +126,7 @@ def either_engine(request, monkeypatch):
         pytest.importorskip("re2")
     else:
         monkeypatch.setitem(sys.modules, "re2", None)
-    for cached in (patterns._compiled, patterns._program, narrowing._membership):
+    for cached in (patterns._compiled, patterns._program, narrowing._ascii_ranges, narrowing._membership):
         cached.cache_clear()
         request.addfinalizer(cached.cache_clear)
 
@@ -156,5 +156,6 @@ def test_a_narrowed_pattern_matches_what_the_original_does(either_engine):
         if narrowing.needs_narrowing(pattern) and outcome(pattern, False) != "invalid":
             original = compile_regex(pattern, MEMORY_BYTES, is_whole=False)
             for text in ("".join(rng.choices("aApL1]\\éÉ٣λΛ’😀\ud800", k=rng.randrange(6))) for _ in range(10)):
-                narrowed = compile_regex(narrowing.narrowed(pattern, frozenset(text)), MEMORY_BYTES, is_whole=False)
+                characters = frozenset(text) - narrowing.ASCII
+                narrowed = compile_regex(narrowing.narrowed(pattern, characters), MEMORY_BYTES, is_whole=False)
                 assert narrowed.matches(text) == original.matches(text), (pattern, text)

@@ -31,26 +31,33 @@ def needs_narrowing(pattern: str) -> bool:
 
 
 def narrowed(pattern: str, characters: frozenset[str]) -> str:
-    """Return a pattern that is equivalent for texts of ASCII and these characters. Raises `InvalidPattern`."""
-    alphabet = sorted(ASCII | characters)
+    """Return a pattern that is equivalent for texts of ASCII and these other characters. Raises `InvalidPattern`."""
+    alphabet = sorted(characters)
 
     def replacement(token: re.Match[str]) -> str:
-        is_unicode_class = token["class"] and r"\p" in token[0].lower()
-        return _as_ranges(token[0], alphabet) if is_unicode_class else token[0]
+        if not token["class"] or r"\p" not in token[0].lower():
+            return token[0]
+        ranges = _ascii_ranges(token[0]) + _ranges(token[0], alphabet, len(ASCII), sys.maxunicode)
+        return f"[{ranges or _NO_CHARACTER}]"
 
     return _TOKEN.sub(replacement, pattern)
 
 
-def _as_ranges(unicode_class: str, alphabet: list[str]) -> str:
+@lru_cache(maxsize=64)
+def _ascii_ranges(unicode_class: str) -> str:
+    return _ranges(unicode_class, sorted(ASCII), 0, len(ASCII) - 1)
+
+
+def _ranges(unicode_class: str, alphabet: list[str], lowest: int, highest: int) -> str:
     """Each run of members becomes a range, which reaches to the characters of the alphabet that are no members."""
     runs = [(is_member, list(run)) for is_member, run in groupby(alphabet, _membership(unicode_class))]
     ranges = []
     for index, (is_member, _) in enumerate(runs):
         if is_member:
-            low = ord(runs[index - 1][1][-1]) + 1 if index else 0
-            high = ord(runs[index + 1][1][0]) - 1 if index + 1 < len(runs) else sys.maxunicode
+            low = ord(runs[index - 1][1][-1]) + 1 if index else lowest
+            high = ord(runs[index + 1][1][0]) - 1 if index + 1 < len(runs) else highest
             ranges.append(rf"\x{{{low:x}}}-\x{{{high:x}}}")
-    return f"[{''.join(ranges) or _NO_CHARACTER}]"
+    return "".join(ranges)
 
 
 @lru_cache(maxsize=64)
