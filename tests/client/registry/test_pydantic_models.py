@@ -320,6 +320,24 @@ def test_pydantics_types_are_written_in_other_formats(registry, schema):
     assert read(registry, Parcel, encoding(registry, Parcel, version="latest")(parcel)) == parcel
 
 
+class Visit(BaseModel):
+    times: list[datetime] = []
+    day: datetime | None = None
+    note: str = ""
+
+
+def test_a_models_times_must_fit_the_formats_of_a_registered_schema(registry):
+    fields = {"times": {"items": {"format": "date-time"}}, "day": {"format": "date"}, "note": {"format": "date"}}
+    encoding(registry, Schema(json.dumps({"properties": fields}), "JSON"))
+    encode = encoding(registry, Visit, version="latest")
+    visit = Visit(times=["2026-05-14T12:00Z"], note="the caller's text")
+    assert encode(visit)[5:] == visit.model_dump_json().encode()
+    with pytest.raises(InvalidValue, match=r"times\[0\]: .* lacks the format 'date-time'"):
+        encode({"times": ["2026-05-14T12:00"]})
+    with pytest.raises(InvalidValue, match=r"day: .* lacks the format 'date'"):
+        encode(Visit(day="2026-05-14T12:00Z"))
+
+
 class Careless(BaseModel):
     note: str = None
 

@@ -7,7 +7,7 @@ sees the text that Ottla makes, and so cannot notice that a `datetime` without a
 from collections.abc import Mapping
 from datetime import date, time
 from functools import lru_cache
-from typing import Any
+from typing import Any, Self
 from uuid import UUID
 
 lazy import jsonschema_rs
@@ -23,6 +23,20 @@ class ConvertedText(str):
         is_valid = _validator_of(format_name).is_valid(str(self))
         self.has_missed_a_format |= not is_valid
         return is_valid
+
+
+class ModelText(date):
+    """The text that a model has made of a date or time. `encode` checks it as its own, and keeps its spelling."""
+
+    _text: str
+
+    def __new__(cls, text: str) -> Self:
+        self = super().__new__(cls, 1, 1, 1)
+        self._text = text
+        return self
+
+    def isoformat(self) -> str:
+        return self._text
 
 
 def mark_converted(value: Any, document: Any, found: list[ConvertedText]) -> Any:
