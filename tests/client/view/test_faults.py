@@ -210,16 +210,36 @@ def test_a_refresh_sees_a_trim_that_no_fetch_has_shown_yet(ottla_broker, views):
     assert view == {}
 
 
-def test_a_key_that_was_written_again_before_a_trim_is_never_missing(ottla_broker, views, monkeypatch, caplog):
+@pytest.mark.parametrize("way", ["follows", "refreshes"])
+def test_a_trim_past_the_views_position_needs_no_new_load(ottla_broker, views, caplog, way):
+    put(ottla_broker, "deleted", "1")
+    put(ottla_broker, "trimmed", "1", 1)
+    view = views.open(cluster=IMPATIENT)
+    fault = cut_off(ottla_broker, caplog)
+    put(ottla_broker, "deleted", None)
+    put(ottla_broker, "kept", "2")
+    put(ottla_broker, "never read", "3", 1)
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.delete_records({TopicPartition("t", 0): 2, TopicPartition("t", 1): 2})
+    fault.remove()
+    if way == "refreshes":
+        wait_until(lambda: views.refresh(view) is None, ignoring=RequestTimedOut)
+        assert view == {"kept": 2}
+    wait_until(lambda: view == {"kept": 2})
+    assert "loads its topic again" not in caplog.text
+
+
+@pytest.mark.parametrize("start", [1, 2])
+def test_a_key_that_was_written_again_before_a_trim_is_never_missing(ottla_broker, views, monkeypatch, caplog, start):
     monkeypatch.setattr(follower, "MAX_BATCH_RECORDS", 1)
     put(ottla_broker, "a", "1")
     gate = GatedJson()
     view = views.open(value_deserializer=gate, cluster=IMPATIENT)
     fault = cut_off(ottla_broker, caplog)
-    put(ottla_broker, "b", "2")
-    put(ottla_broker, "a", "0")
+    for key, value in (("b", "1"), ("b", "2"), ("a", "0")):
+        put(ottla_broker, key, value)
     with sync.Admin(ottla_broker.address) as admin:
-        admin.delete_records({TopicPartition("t", 0): 1})
+        admin.delete_records({TopicPartition("t", 0): start})
     fault.remove()
     gate.is_reached.wait()
     assert view == {"a": 1, "b": 2}
@@ -248,16 +268,13 @@ def test_the_old_values_are_served_until_a_new_topic_is_loaded(ottla_broker, vie
     assert view == {"first": 1, "last": 0}
 
 
-def test_the_view_loads_again_if_its_position_has_expired(ottla_broker, views, caplog):
-    put(ottla_broker, "deleted", "1")
-    view = views.open(cluster=IMPATIENT)
-    fault = cut_off(ottla_broker, caplog)
-    put(ottla_broker, "deleted", None)
-    kept = put(ottla_broker, "kept", "2")
-    with sync.Admin(ottla_broker.address) as admin:
-        admin.delete_records({TopicPartition("t", 0): kept.offset})
-    fault.remove()
-    wait_until(lambda: view == {"kept": 2})
+def test_the_view_loads_again_if_a_position_above_the_start_is_refused(ottla_broker, views, caplog):
+    put(ottla_broker, "a", "1")
+    view = views.open()
+    ottla_broker.faults.error("Fetch", "OFFSET_OUT_OF_RANGE", times=1)
+    wait_until(lambda: "loads its topic again" in caplog.text)
+    views.refresh(view)
+    assert view == {"a": 1}
 
 
 @pytest.mark.parametrize(
@@ -300,6 +317,20 @@ def test_a_frozen_process_counts_as_an_outage(ottla_broker, views, caplog, secon
     clock.advance(seconds)
     views.refresh(view)
     assert caplog.text.count("loads its topic again") == load_count
+
+
+@pytest.mark.parametrize(("retention_ms", "load_count"), [(20_000, 0), (5000, 1)])
+@staged
+async def test_a_late_response_counts_as_an_outage_although_no_request_fails(script, retention_ms, load_count):
+    async with client.Admin(PLAIN_ADDRESS) as admin:
+        await admin.create_topic("t", partitions=1, configs=COMPACTED | {"delete.retention.ms": str(retention_ms)})
+    async with client.TableView(PLAIN_ADDRESS, "t", clock=script.loop) as view:
+        script.stage.network.unreachable = [script]
+        await asyncio.sleep(9)
+        script.stage.network.heal()
+        await asyncio.sleep(30)
+        await view.refresh()
+    assert ["loads its topic again" in str(warning) for warning in script.warnings] == [True] * load_count
 
 
 @with_acls

@@ -149,6 +149,8 @@ class Fetcher:
         """Orders the partitions by when they last got records."""
         self.responded_at: float | None = None
         """The loop time of the last Fetch response, or of the last lookup that `note_end` was given."""
+        self.overdue_seconds = 0.0
+        """The longest time by which a Fetch has outlasted its long poll. A view reads this, and resets it."""
 
     def close(self) -> Awaitable[object]:
         """Stop fetching. Brokers evict the unused fetch sessions themselves."""
@@ -355,7 +357,8 @@ class Fetcher:
             plan.positions.sort(key=self._turn_of)
         wait_ms = self._settings.fetch_max_wait_ms
         watch = self._cluster.watch(connection, wait_ms / 1000, partial(self._report, attempts))
-        receive = partial(self._on_response, node_id, session, attempts, watch)
+        due_at = self._loop_guard.now() + wait_ms / 1000
+        receive = partial(self._on_response, node_id, session, attempts, watch, due_at)
         try:
             version = _version(connection, session.topic_names)
             timeout_ms = connection.request_timeout_ms + wait_ms
@@ -372,6 +375,7 @@ class Fetcher:
         session: FetchSessionHandler,
         attempts: Attempts,
         watch: Countdown | None,
+        due_at: float,
         response: Message | Exception,
     ) -> None:
         """Apply a response to the partitions that have not moved on since the request, and fetch again."""
@@ -383,7 +387,8 @@ class Fetcher:
             if isinstance(response, Exception):
                 raise response
             assert isinstance(response, FetchResponse)
-            self.responded_at = self._loop_guard.now()
+            self.responded_at = now = self._loop_guard.now()
+            self.overdue_seconds = max(self.overdue_seconds, now - due_at)
             if not self._is_session_rejected(session, response):
                 self._handle_response(response, session, attempts)
             self._fetching.remove(node_id)

@@ -3,17 +3,17 @@
 One task owns a consumer without a group. It *loads* the topic into a new table, as a read with `until_end`, and shows
 that table only when it is complete. It then *follows* the topic, and applies each batch to the table that is shown.
 Retention and trimming delete records without a tombstone. So when the start of a partition moves, the task drops the
-keys whose last records lie below it.
+keys whose last records lie below it. If the start has passed the consumer's position, the task goes on at the start.
 
 Following is right only while the task sees every record. If it misses a tombstone, a deleted key stays for ever. So
 the table is *outdated*, and the task loads another one, in these cases:
 
-* The consumer's position is no longer valid, because records were deleted unread or the log was truncated. The
-  consumer has `auto_offset_reset="none"`, so it reports that instead of moving on.
+* The log was truncated, so the table may hold records that no longer exist. The consumer has
+  `auto_offset_reset="none"`, so it reports that instead of moving on.
 * The topic was deleted, or has another id.
 * An *interruption* has lasted longer than the topic keeps its tombstones. Compaction may have removed one meanwhile,
-  and no error would show that. An interruption is a time in which requests have failed, or in which the task has not
-  run. A wait for records is none, because a topic may keep its tombstones for less time than such a wait takes.
+  and no error would show that. An interruption is a time in which requests have failed, a response was overdue, or the
+  task has not run. An ordinary wait for records does not count, however briefly the topic keeps its tombstones.
 
 An error ends the first load, so that opening raises it. Later the task tries again every second. In an outage, the
 table is still shown. Any other error is a *failure*, which every read raises until the task succeeds again. Only an
@@ -28,7 +28,6 @@ import math
 from collections.abc import Iterable
 from contextlib import aclosing, suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final
 
 from ottla.client.consumer.consumer import Consumer, core_of
@@ -52,7 +51,7 @@ from ottla.errors import KafkaError, OffsetOutOfRange, RequestTimedOut, UnknownT
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 
 PAUSE_SECONDS: Final = 5
-"""The task comes round every second while it follows. If it takes this long, the process was frozen or blocked."""
+"""A longer delay is an interruption: of a response, or of the task, which comes round every second while it follows."""
 MISSING_TOPIC_SECONDS: Final = 30
 """A deleted topic counts as an outage for this long, because it may be about to be created again."""
 METADATA_MAX_AGE_MS: Final = 5_000
@@ -234,8 +233,7 @@ class Follower:
         """Apply the next batch, if one comes within a second."""
         if self._in_hand is None:  # otherwise its schema could not be fetched
             await self._assign_new_partitions()
-            next_batch = partial(self._consumer.next_batch, max_records=MAX_BATCH_RECORDS, join_batches=True)
-            self._in_hand = await next_batch(RETRY_SECONDS * 1000)
+            self._in_hand = await self._next_batch()
         if self._in_hand is not None:
             await self._apply(self._in_hand, self._table)
             self._in_hand = None
@@ -248,6 +246,21 @@ class Follower:
             self._tombstones_forgotten_at = now
             self._table.forget_old_tombstones()
         self._notify()
+
+    async def _next_batch(self) -> ConsumerBatch | None:
+        """Skip records that were deleted unread. A tombstone among them could only remove a key that goes anyway."""
+        consumer = self._consumer
+        try:
+            return await consumer.next_batch(RETRY_SECONDS * 1000, max_records=MAX_BATCH_RECORDS, join_batches=True)
+        except OffsetOutOfRange:
+            states = self._core.subscription.states.values()
+            refused = [state for state in states if state.read_outage is not None and state.read_outage.is_permanent]
+            starts = await consumer.beginning_offsets([state.partition for state in refused])
+            if not refused or not all(0 <= state.position <= starts[state.partition] for state in refused):
+                raise
+            for partition, start in starts.items():
+                consumer.seek(partition, start)
+            return None
 
     async def _drop_deleted_records(self) -> None:
         """Apply each partition's start, once the table has reached the end that was seen with that start.
@@ -324,7 +337,8 @@ class Follower:
         return all(state.read_outage is None for state in self._core.subscription.states.values())
 
     def _unread_seconds(self) -> float:
-        return max(now - then for now, then in zip(self._now(), self._read_at, strict=True))
+        elapsed = (now - then for now, then in zip(self._now(), self._read_at, strict=True))
+        return max(self._core.fetcher.overdue_seconds, *elapsed)
 
     def _is_interrupted(self) -> bool:
         """Return whether an interruption has yet to be judged. A load may well wait long, as for a transaction."""
@@ -350,6 +364,7 @@ class Follower:
 
     def _note_reading(self) -> None:
         self._read_at, self._has_failed = self._now(), False
+        self._core.fetcher.overdue_seconds = 0.0
 
     def _note_interruption(self, error: Exception) -> None:
         """An interruption begins with its first failure or, after a timeout, when the broker fell silent."""
@@ -465,7 +480,7 @@ class Follower:
             for partition, state in self._core.subscription.states.items()
             if 0 <= state.last_stable_offset <= state.position < state.high_watermark
         }
-        if blocked and self._is_reading() and self._in_hand is None:
+        if blocked and self._is_reading() and self._last_error is None:
             return BlockedByTransaction(describe_blocked(blocked))
         began = self._cluster.loop_guard.now() - seconds
         cause = self._cluster.limits.describe_last_error(began) if self._last_error is None else f": {self._last_error}"

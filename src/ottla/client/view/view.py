@@ -75,11 +75,12 @@ class TableView[KeyT = Any, ValueT = Any](LiveMapping[KeyT, ValueT]):
     If a value is unreadable, the lookup of its key raises `UnreadableRecord` until a newer record replaces it. After
     an unreadable or unhashable key, every read does so.
 
-    In an outage, the view serves what it has. It loads the topic again, and then switches over, if the topic was
-    created again, if records were deleted before it read them, or if an outage has lasted for over an hour or
-    longer than the topic's `delete.retention.ms`. While it cannot go on for another reason, such as a missing
-    permission or a topic that has been missing for 30 seconds, every read raises that error. So does a read of a
-    closed view.
+    In an outage, the view serves what it has. If the outage lasts longer than an hour or than the topic's
+    `delete.retention.ms`, the view may have missed a tombstone. It then loads the topic again, and switches over when
+    the load is complete. It does the same if the topic is created again, or if a new leader lacks records.
+
+    While the view cannot go on for another reason, such as a missing permission or a topic that has been missing for
+    30 seconds, every read raises that error. A read of a closed view raises `ClientClosed`.
 
     Args:
         bootstrap: HOST:PORT addresses, as a list or separated by commas.
