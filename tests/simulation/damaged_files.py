@@ -376,8 +376,8 @@ class Trials:
     def _weak_bytes(self, path):
         """Prefer the bytes that are in use, and those of a segment that no checksum covers."""
         data = self.files[path]
-        if path.endswith(".log") and self.world.chance(0.7):
-            position, _ = self.world.random.choice(batches_in(data))
+        if path.endswith(".log") and self.world.chance(0.7) and (batches := batches_in(data)):
+            position, _ = self.world.random.choice(batches)
             return [position + one for one in (7, 7, 7, 15, *range(17))]
         return range(len(data.rstrip(b"\0")) or len(data))
 
@@ -385,9 +385,10 @@ class Trials:
 def batches_in(data):
     """Return each batch of a segment with its position."""
     found, position = [], 0
-    for batch in split_batches(data):
-        found.append((position, batch))
-        position += batch.size_in_bytes
+    with suppress(KafkaError):  # a power cut can leave a hole, which the journal fills
+        for batch in split_batches(data):
+            found.append((position, batch))
+            position += batch.size_in_bytes
     return found
 
 
