@@ -68,9 +68,9 @@ class ProblemKind(StrEnum):
     records or its directory, and takes no writes. Ends when you
     [restore the files or give the records up](../operations/repair.md)."""
     STRAY_LOG = "stray-log"
-    """Warning: startup found a log without a topic, for example after a crash during its deletion. If a topic of the same
-    name exists, the log is renamed to `*-stray`, and the partition starts empty. Ends with a restart after you remove
-    the log."""
+    """Warning: startup found a log without a topic, for example after a crash during its deletion. If a topic of the
+    same name exists, the log is renamed to `*-stray`, and the partition starts empty. Ends with a restart after you
+    remove the log."""
     TRUNCATION = "truncation"
     """Warning: [recovery](../design/storage.md#recovery) set aside intact batches that followed a hole. Under `fsync`
     none was acknowledged, unless the disk lost synced data. Ends with a restart."""
