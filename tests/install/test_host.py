@@ -352,7 +352,7 @@ def test_a_disk_is_added_in_the_settings_alone(production):
 
 def test_a_lost_password_is_replaced_in_the_data_of_the_service(production):
     host = production
-    page = "../reference/security-rules.md"
+    page = "../reference/security.md"
     (rescue,) = commands(page, "test_a_lost_password_is_replaced_in_the_data_of_the_service")
     host.write("/root/rescue", rescue)
     host.run("systemd-run --unit new-password --working-directory /root/ottla bash -e /root/rescue")

@@ -101,7 +101,7 @@ def test_the_page_runs_a_broker_that_keeps_its_volume(podman):
 
 
 def test_a_backup_is_taken_in_the_container_and_restored_into_a_new_volume(podman, tmp_path, request):
-    page = ROOT / "docs/reference/backup-cases.md"
+    page = ROOT / "docs/reference/backups.md"
     create, restore = left_to(page, f"tests/install/test_image.py::{request.node.name}")
     start(podman)
     podman.shell("podman exec broker sh -c 'echo kept | ottla produce t'")

@@ -159,7 +159,7 @@ def test_failed_backups_do_not_take_the_place_of_the_last_good_one(host):
 
 
 def test_the_job_can_keep_its_copy_on_the_disk_of_the_data(host, request):
-    (drop_in,) = host.blocks("../reference/backup-cases.md", request)
+    (drop_in,) = host.blocks("../reference/backups.md", request)
     host.shell(f"{drop_in}\nsystemd-analyze verify {host.units}/*.service\nrestic init")
     with serving([OTTLA, "serve", "--data", host.data, "--listen", "127.0.0.1:0"]):
         assert host.run_job()

@@ -34,7 +34,7 @@ def test_the_standby_guide_works(tmp_path):
             brokers["primary"].produce("orders", value)
         commit(brokers["primary"], "billing", 2)
         test = "tests/interop/test_standby.py::test_the_standby_guide_works"
-        pages = (ROOT / "docs/mirror/standby.md", ROOT / "docs/reference/mirror-rules.md")
+        pages = (ROOT / "docs/mirror/standby.md", ROOT / "docs/reference/mirrors.md")
         for block in (block for page in pages for block in left_to(page, test)):
             text = block.text
             for name, broker in brokers.items():

@@ -182,7 +182,7 @@ def test_a_backup_of_several_directories_is_served_whole(ottla):
 
 
 def test_a_deleted_topic_in_jafkas_format_is_copied_back(ottla, request):
-    create, pipeline = commands_of("../reference/backup-cases.md", request)
+    create, pipeline = commands_of("../reference/backups.md", request)
     consume, produce = pipeline[: pipeline.index("|")], pipeline[pipeline.index("|") + 1 :]
     values = {0: b"two\nlines", 1: b"\xff\0binary\r", 2: b""}
     with started("data") as live:
@@ -238,7 +238,7 @@ def test_a_lost_log_directory_is_replaced_from_the_last_backup(ottla, request, d
     assert Path("a/__consumer_offsets-0").exists() == (directories == "a,b")
     shutil.rmtree("b")
 
-    create, restore, _ = commands_of("../reference/backup-cases.md", request)
+    create, restore, _ = commands_of("../reference/backups.md", request)
     assert ottla(*create[1:]).code == 1
     assert Path("rest/0", str(kept)).exists()
     assert ottla(*restore[1:]).code == 0

@@ -97,7 +97,7 @@ class ProblemKind(StrEnum):
     """Warning: the topics have reached the [size cap](../operations/disks.md#cap-the-total-size), so the broker refuses
     new records for the largest ones. Ends within ten seconds after there is room. It is also reported if the cap cannot
     be met or checked; in a cluster,
-    [all producers may then wait](cluster-requirements.md#why-do-producers-wait-at-the-cap)."""
+    [all producers may then wait](cluster.md#why-do-producers-wait-at-the-cap)."""
 
     # The broker
     CERTIFICATE = "certificate"

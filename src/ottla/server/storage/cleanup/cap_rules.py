@@ -35,7 +35,7 @@ For example, take a cap of 100 MB, segments of 5 MB, and nothing exempt. The log
 
 The worst case is that n topics fill up one after the other. The first takes the whole cap, the second then gets half of
 the nine tenths, the third a third, and so on. Each topic can also write a twentieth of the cap before the next check
-begins. These are the last two terms of the bound in `docs/reference/broker-limits.md`.
+begins. These are the last two terms of the bound in `docs/reference/broker.md`.
 
 A segment can begin with trimmed or finished records and end with kept ones. It is spared as a whole, but only its kept
 part counts toward the nine tenths. Consider a group that has read everything and stands before a last transaction
