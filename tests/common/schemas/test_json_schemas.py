@@ -1,12 +1,14 @@
 """Parsing JSON schemas, and validating values against them."""
 
 import json
+import pickle
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from uuid import UUID
 
 import pytest
 
+from ottla.common.schemas.json_schema import validation
 from ottla.common.schemas.json_text import load_value
 from ottla.common.schemas.model import InvalidSchema, InvalidValue, SchemaType, Source
 from ottla.common.schemas.parsing import parse
@@ -161,6 +163,25 @@ def test_a_format_does_not_admit_a_value_that_a_consumer_without_formats_would_r
     json_schema({"anyOf": alternatives}).encode(NAIVE.replace(tzinfo=UTC))
     with pytest.raises(InvalidValue, match="valid under each"):
         json_schema({"oneOf": alternatives}).encode(NAIVE.date())
+
+
+def test_a_schema_can_be_pickled_after_use_and_keeps_its_formats():
+    schema = json_schema({"properties": {"at": {"format": "date-time"}, "next": {"$ref": "#"}}})
+    value = {"next": {"at": datetime(2026, 3, 4, tzinfo=UTC)}}
+    payload = schema.encode(value)
+    copy = pickle.loads(pickle.dumps(schema))
+    assert copy.encode(value) == payload
+    with pytest.raises(InvalidValue, match="a time needs a zone"):
+        copy.encode({"next": {"at": datetime(2026, 3, 4)}})
+
+
+def test_later_values_are_validated_without_making_validators(monkeypatch):
+    line = {"properties": {"count": {"minimum": 1}}}
+    schema = json_schema({"$defs": {"line": line}, "properties": {"lines": {"items": {"$ref": "#/$defs/line"}}}})
+    schema.encode({"lines": [{"count": 1}]})
+    monkeypatch.setattr(validation._Validator, "__init__", None)
+    with pytest.raises(InvalidValue, match=r"lines\[1\]\.count: 0 is less than the minimum"):
+        schema.encode({"lines": [{"count": 2}, {"count": 0}]})
 
 
 def test_a_dynamic_ref_prefers_the_main_schema():

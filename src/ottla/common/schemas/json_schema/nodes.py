@@ -15,8 +15,14 @@ class Node(dict[str, Any]):
     `const`, maps `canonical` texts to values. Comparisons ignore `format`, so it is an attribute, if there is one.
     """
 
-    __slots__ = ("format",)
+    __slots__ = ("format", "validator")
     format: str
+    validator: Any
+    """Set when the first value is validated against this node."""
+
+    def __getstate__(self) -> tuple[None, dict[str, str]]:
+        """Leave out the validator, which cannot be pickled. A serializer's pickle includes its schemas."""
+        return None, {"format": self.format} if hasattr(self, "format") else {}
 
     def __repr__(self) -> str:
         return "a subschema"  # the validator puts this in messages, and a graph's text can be exponential

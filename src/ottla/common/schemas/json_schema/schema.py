@@ -20,6 +20,7 @@ from ottla.common.schemas.model import Incompatibility, InvalidValue, ParsedSche
 lazy from ottla.common.schemas.json_schema.validation import validate
 
 _TOO_DEEP: Final = f"the value is nested more than {MAX_VALUE_DEPTH} levels deep"
+_json_of_scalar: Final = json.JSONEncoder(allow_nan=False).encode
 
 
 class JsonSchema(ParsedSchema):
@@ -89,6 +90,10 @@ def _finite(text: str) -> float:
 
 def _plain(converted: list[object], value: Any) -> str:
     """Return the JSON of a value that `compact` does not know. If that is text, add the value to `converted`."""
+    if type(value) is float and math.isfinite(value):
+        return repr(value)  # as the encoder prints it, only sooner
+    if value is None or isinstance(value, int | float):
+        return _json_of_scalar(value)
     if isinstance(value, Mapping):  # such as a frozendict
         return compact(dict(value), other=partial(_plain, converted))
     if isinstance(value, date | time | UUID):
@@ -96,6 +101,4 @@ def _plain(converted: list[object], value: Any) -> str:
         return f'"{value if isinstance(value, UUID) else value.isoformat()}"'
     if isinstance(value, Decimal) and value.is_finite():
         return str(value)
-    if value is None or isinstance(value, int | float):
-        return json.dumps(value, allow_nan=False)
     raise TypeError(f"{shown(value)} has no exact JSON form")

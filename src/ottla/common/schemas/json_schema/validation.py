@@ -1,7 +1,8 @@
 """Validates a value with the jsonschema library, in a bounded number of steps.
 
 The keywords defined here replace those that the library checks by backtracking, in quadratic time, inexactly or
-without naming the field.
+without naming the field. `items` and `allOf` are replaced for speed alone: the library makes a new validator whenever
+it descends into a subschema, which costs more than the checks, whereas each `Node` keeps its validator.
 """
 
 import operator
@@ -33,7 +34,7 @@ def validate(schema: Schema, value: Any, size: int) -> None:
     """Raise `InvalidValue` unless `value`, whose JSON has `size` bytes, matches `schema`."""
     token = _steps_left.set(MAX_EXPANSION + _STEPS_PER_BYTE * size)
     try:
-        first = next(_Validator(schema).iter_errors(value), None)
+        first = next(_validator_of(schema).iter_errors(value), None)
     except UnsupportedPattern as error:
         raise InvalidValue(f"the value cannot be validated: {error}") from None
     except RecursionError:
@@ -43,6 +44,14 @@ def validate(schema: Schema, value: Any, size: int) -> None:
     if first is not None:
         cause = best_match([first]) or first
         raise Mismatch(shortened(cause.message, 200), tuple(cause.absolute_path)).public()
+
+
+def _validator_of(schema: Schema) -> Any:
+    if isinstance(schema, bool):
+        return _BOOLEAN_VALIDATORS[schema]
+    if not hasattr(schema, "validator"):
+        schema.validator = _Validator(schema)
+    return schema.validator
 
 
 def _spend(steps: int) -> None:
@@ -107,57 +116,75 @@ def _format(validator: Any, name: str, instance: Any, schema: Node) -> _Errors:
         yield ValidationError(f"the value becomes {shown(instance)}, which lacks the format {shown(name)}{advice}")
 
 
+def _all_of(validator: Any, subschemas: list[Schema], instance: Any, schema: Node) -> _Errors:
+    for subschema in subschemas:
+        yield from _validator_of(subschema).iter_errors(instance)
+
+
+def _items(validator: Any, subschema: Schema, instance: Any, schema: Node) -> _Errors:
+    if subschema is False:  # the library's message counts the extra items
+        yield from Draft202012Validator.VALIDATORS["items"](validator, subschema, instance, schema)
+    elif isinstance(instance, list):
+        item_validator = _validator_of(subschema)
+        for index in range(len(schema.get("prefixItems", ())), len(instance)):
+            for error in item_validator.iter_errors(instance[index]):
+                error.path.appendleft(index)
+                yield error
+
+
 def _properties(validator: Any, properties: dict[str, Schema], instance: Any, schema: Node) -> _Errors:
     for name, subschema in properties.items() if isinstance(instance, dict) else ():
         if name in instance:
-            yield from _descend(validator, subschema, instance, [name])
+            yield from _descend(subschema, instance, [name])
 
 
 def _pattern_properties(validator: Any, patterns: dict[str, Schema], instance: Any, schema: Node) -> _Errors:
     for name in instance if isinstance(instance, dict) else ():
         for pattern, subschema in patterns.items():
             if matches(pattern, name, _spend):
-                yield from _descend(validator, subschema, instance, [name])
+                yield from _descend(subschema, instance, [name])
 
 
 def _additional_properties(validator: Any, subschema: Schema, instance: Any, schema: Node) -> _Errors:
     if isinstance(instance, dict):
-        yield from _descend(validator, subschema, instance, [name for name in instance if not _declares(schema, name)])
+        yield from _descend(subschema, instance, [name for name in instance if not _declares(schema, name)])
 
 
 def _unevaluated_properties(validator: Any, subschema: Schema, instance: Any, schema: Node) -> _Errors:
     if not isinstance(instance, dict):
         return
     names = list(instance)
-    for node in _applied(validator, instance, schema):
+    for node in _applied(instance, schema):
         if "additionalProperties" in node or ("unevaluatedProperties" in node and node is not schema):
             return
         names = [name for name in names if not _declares(node, name)]
-    yield from _descend(validator, subschema, instance, names)
+    yield from _descend(subschema, instance, names)
 
 
 def _unevaluated_items(validator: Any, subschema: Schema, instance: Any, schema: Node) -> _Errors:
     if not isinstance(instance, list):
         return
     indexes = list(range(len(instance)))
-    for node in _applied(validator, instance, schema):
+    for node in _applied(instance, schema):
         if "items" in node or ("unevaluatedItems" in node and node is not schema):
             return
         prefix, contained = len(node.get("prefixItems", ())), node.get("contains", False)
-        indexes = [at for at in indexes if at >= prefix and not _accepts(validator, contained, instance[at])]
-    yield from _descend(validator, subschema, instance, indexes)
+        indexes = [at for at in indexes if at >= prefix and not _accepts(contained, instance[at])]
+    yield from _descend(subschema, instance, indexes)
 
 
-def _descend(validator: Any, subschema: Schema, instance: Any, steps: Iterable[str | int]) -> _Errors:
+def _descend(subschema: Schema, instance: Any, steps: Iterable[str | int]) -> _Errors:
     for step in steps:
         if subschema is False:
             yield ValidationError("the schema does not allow this field", path=[step])
         elif not _is_plainly_valid(subschema, instance[step]):
-            yield from validator.descend(instance[step], subschema, path=step)
+            for error in _validator_of(subschema).iter_errors(instance[step]):
+                error.path.appendleft(step)
+                yield error
 
 
 def _is_plainly_valid(schema: Schema, value: Any) -> bool:
-    """Most properties only have a type, and the library makes a new validator for each."""
+    """Most properties only have a type, which is checked faster without a validator."""
     return not isinstance(schema, bool) and len(schema) == 1 and _TYPES.get(type(value)) in schema.get("type", ())
 
 
@@ -166,11 +193,13 @@ def _declares(node: Node, name: str) -> bool:
     return name in node.get("properties", ()) or any(matches(pattern, name, _spend) for pattern in patterns)
 
 
-def _accepts(validator: Any, schema: Schema, instance: Any) -> bool:
-    return schema if isinstance(schema, bool) else next(validator.descend(instance, schema), None) is None
+def _accepts(schema: Schema, instance: Any) -> bool:
+    if isinstance(schema, bool):
+        return schema
+    return next(_validator_of(schema).iter_errors(instance), None) is None
 
 
-def _applied(validator: Any, instance: Any, schema: Schema) -> Iterator[Node]:
+def _applied(instance: Any, schema: Schema) -> Iterator[Node]:
     """Yield `schema` and those of its subschemas that count as having evaluated `instance`."""
     if isinstance(schema, bool):
         return
@@ -178,14 +207,14 @@ def _applied(validator: Any, instance: Any, schema: Schema) -> Iterator[Node]:
     yield schema
     applied = list(schema.get("allOf", ()))
     alternatives = (*schema.get("anyOf", ()), *schema.get("oneOf", ()))
-    applied += [each for each in alternatives if _accepts(validator, each, instance)]
+    applied += [each for each in alternatives if _accepts(each, instance)]
     if "if" in schema:
-        holds = _accepts(validator, schema["if"], instance)
+        holds = _accepts(schema["if"], instance)
         applied += [schema["if"], schema.get("then", True)] if holds else [schema.get("else", True)]
     if isinstance(instance, dict):
         applied += [each for name, each in schema.get("dependentSchemas", {}).items() if name in instance]
     for each in applied:
-        yield from _applied(validator, instance, each)
+        yield from _applied(instance, each)
 
 
 def _keywords_of(node: Any) -> Iterable[tuple[str, Any]]:
@@ -195,10 +224,12 @@ def _keywords_of(node: Any) -> Iterable[tuple[str, Any]]:
 _KEYWORDS: Final[dict[str, _Keyword]] = {
     **Draft202012Validator.VALIDATORS,
     "additionalProperties": _additional_properties,
+    "allOf": _all_of,
     "enum": _enum,
     "exclusiveMaximum": _bound(operator.lt, "greater than or equal to the maximum"),
     "exclusiveMinimum": _bound(operator.gt, "less than or equal to the minimum"),
     "format": _format,
+    "items": _items,
     "maximum": _bound(operator.le, "greater than the maximum"),
     "minimum": _bound(operator.ge, "less than the minimum"),
     "multipleOf": _multiple_of,
@@ -215,3 +246,4 @@ _Validator: Final[Any] = validators.create(
     type_checker=Draft202012Validator.TYPE_CHECKER,
     applicable_validators=_keywords_of,
 )
+_BOOLEAN_VALIDATORS: Final = {schema: _Validator(schema) for schema in (True, False)}
