@@ -49,6 +49,19 @@ def test_a_column_is_guarded_as_each_of_its_cells_would_be(cells):
 
 
 @pytest.mark.parametrize(
+    ("cell", "printed"),
+    [
+        *((f"{sign}A1", f"'{sign}A1") for sign in "-+=@\uff0b\uff0d\uff1d\uff20"),
+        *((f"a{mark}b", f'"a{mark}b"') for mark in ",\r\n"),
+        *(('a"b', '"a""b"'), ("", '""'), (None, ""), ("\uffe5", "\uffe5")),
+    ],
+)
+def test_a_single_special_cell_is_found_among_plain_ones(cell, printed):
+    column = pa.array(["left out", "tea", cell, "cake"])[1:]
+    assert csv_lines([column], FormulaGuard()).to_pylist() == ["tea", printed, "cake"]
+
+
+@pytest.mark.parametrize(
     "cell",
     [
         *("-62,3", "-1.234,50", "-1,234.50", "-1 234,50", "-1'234.50", "-1,23,456.00", "+3.2", "-.5", "-5.", "-1e-3"),

@@ -7,8 +7,9 @@ import re
 from typing import Final
 
 _OTHER_SPACES: Final = "\v\f\x1c-\x1f\x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000"
-_SIGNS: Final = "-+=@\uff0b\uff0d\uff1d\uff20"
-FORMULA_PATTERN: Final = f'((?:^|[;\t\r\n])[ "]*)((?:[{_OTHER_SPACES}][ {_OTHER_SPACES}]*)?[{_SIGNS}])'
+FORMULA_SIGNS: Final = "-+=@\uff0b\uff0d\uff1d\uff20"
+"""Every formula has one of these."""
+FORMULA_PATTERN: Final = f'((?:^|[;\t\r\n])[ "]*)((?:[{_OTHER_SPACES}][ {_OTHER_SPACES}]*)?[{FORMULA_SIGNS}])'
 """Depending on its locale, a spreadsheet also starts a cell at a semicolon or tab, and then ignores our quotes."""
 _FORMULA: Final = re.compile(FORMULA_PATTERN)
 

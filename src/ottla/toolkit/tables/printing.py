@@ -5,6 +5,7 @@ Arrow prints whole columns. Python prints only the values that Arrow would spell
 
 import base64
 import json
+import sys
 from collections.abc import Callable
 from datetime import MAXYEAR, MINYEAR
 from decimal import Decimal
@@ -96,6 +97,12 @@ def joined(*parts: pa.Array | str) -> pa.Array:
     return pc.binary_join_element_wise(*(text_scalar(one) if isinstance(one, str) else one for one in (*parts, "")))
 
 
+def enclosed(texts: pa.Array, start: str, end: str) -> pa.Array:
+    """Put constants around each text, in less than half the time of `joined`."""
+    started = pc.binary_replace_slice(texts, 0, 0, start) if start else texts
+    return pc.binary_replace_slice(started, sys.maxsize, sys.maxsize, end)
+
+
 def matching(texts: pa.Array, pattern: str) -> pa.Array:
     """Return whether each text contains a pattern."""
     return pc.match_substring_regex(texts, pattern)
@@ -125,10 +132,10 @@ def _nested(array: pa.Array, spelling: Spelling) -> pa.Array:
         keys = json_array(array.keys, spelling)
         keys = rewritten(keys, pc.invert(pc.starts_with(keys, '"')), _dumps)
         members = joined(keys, ":", json_array(array.items, spelling.inside(None)))
-        return joined("{", _in_rows(members, array.offsets), "}")
+        return enclosed(_in_rows(members, array.offsets), "{", "}")
     ends = pc.cumulative_sum(pc.list_value_length(array).fill_null(0).cast(pa.int64()))
     items = json_array(list_items(array), spelling.inside(None))
-    return joined("[", _in_rows(items, pa.concat_arrays([pa.array([0], pa.int64()), ends])), "]")
+    return enclosed(_in_rows(items, pa.concat_arrays([pa.array([0], pa.int64()), ends])), "[", "]")
 
 
 def _in_rows(items: pa.Array, offsets: pa.Array) -> pa.Array:
@@ -146,7 +153,7 @@ def _member(field: pa.Field, array: pa.Array, spelling: Spelling) -> pa.Array:
 
 def _quoted(texts: pa.Array) -> pa.Array:
     escaped = rewritten(texts, matching(texts, _NEEDS_ESCAPES), lambda text: _dumps(text)[1:-1])
-    return joined('"', escaped, '"')
+    return enclosed(escaped, '"', '"')
 
 
 def _unquoted(text: str) -> str:
@@ -194,7 +201,7 @@ def _floats(array: pa.Array) -> pa.Array:
     smallest, limit = _PLAIN_FLOATS
     is_plain = pc.or_(pc.and_(pc.greater(size, smallest), pc.less(size, limit)), pc.equal(size, 0.0))
     if (is_whole := pc.and_(is_plain, pc.equal(size, pc.floor(size)))).true_count:
-        texts = joined(texts, pc.if_else(is_whole, text_scalar(".0"), text_scalar("")))
+        texts = pc.if_else(is_whole, enclosed(texts, "", ".0"), texts)
     return rewritten(texts, pc.invert(is_plain), lambda text: str(json_float(float(text))))
 
 
@@ -210,7 +217,7 @@ def _timestamps(array: pa.Array) -> pa.Array:
             texts = pc.replace_substring(array.cast(TEXT), " ", "T")
             return pc.replace_substring_regex(texts, r"([+-]\d\d)(\d\d)$", r"\1:\2")
     texts = pc.replace_substring(array.cast(pa.timestamp(kind.unit)).cast(TEXT), " ", "T")  # a zone makes this slow
-    return texts if kind.tz is None else joined(texts, "Z")
+    return texts if kind.tz is None else enclosed(texts, "", "Z")
 
 
 def _dates_or_times(array: pa.Array) -> pa.Array:
