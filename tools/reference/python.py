@@ -134,7 +134,8 @@ def _definition(definition: griffe.Object) -> Iterator[str]:
     public = [member for name, member in members.items() if not name.startswith("_")]
     attributes = [member for member in public if member.is_attribute and _is_declared(member)]
     derived = [member.name for member in attributes if str(member.value).startswith("blocking(")]
-    yield "\n".join(_attribute(member) for member in attributes if member.name not in derived)
+    left_out = {*derived, *_described_fields(definition)}
+    yield "\n".join(_attribute(member) for member in attributes if member.name not in left_out)
     if derived:
         asyncio_form = _asyncio_form(definition)
         links = (f"[`{name}`]({_target(asyncio_form, name)})" for name in derived)
@@ -149,6 +150,20 @@ def _asyncio_form(blocking: griffe.Object) -> griffe.Object:
     """Return the class of the same name that a blocking client wraps."""
     modules = (_module(path) for path in PUBLIC_MODULES if path != "ottla.client.sync")
     return next(module.members[blocking.name] for module in modules if blocking.name in module.members)
+
+
+def _described_fields(definition: griffe.Object) -> Iterator[str]:
+    """Yield the fields that a class's signature declares and its "Attributes" describe, which need no further line."""
+    constructor = definition.all_members.get("__init__")
+    if constructor is None or definition.docstring is None:
+        return
+    for section in definition.docstring.parse(warnings=False):
+        if section.kind.value != "attributes":
+            continue
+        for item in section.value:
+            field = definition.all_members.get(item.name)
+            if item.name in constructor.parameters and field is not None and field.docstring is None:
+                yield item.name
 
 
 def _is_declared(attribute: griffe.Attribute) -> bool:
