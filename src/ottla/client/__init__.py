@@ -19,9 +19,10 @@ lazy from ottla.client.network.cluster_settings import ClusterSettings
 lazy from ottla.client.network.connection_settings import ConnectionSettings
 lazy from ottla.client.network.metadata import BrokerAddress, PartitionInfo, TopicInfo
 lazy from ottla.client.partitioner import Partitioner
-lazy from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
+lazy from ottla.client.producer.delivery import Delivery
 lazy from ottla.client.producer.new_record import NewRecord
 lazy from ottla.client.producer.producer import Producer, ProducerSettings
+lazy from ottla.client.producer.results import RecordMetadata, Written
 lazy from ottla.client.requests.list_offsets import OffsetAndTimestamp
 lazy from ottla.client.serializers import Deserializer, Serializer
 lazy from ottla.client.share.consumer import ShareConsumer

@@ -34,7 +34,7 @@ async def test_a_written_batch_is_not_repeated_after_an_earlier_one_expires(scri
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["send", "send with a timestamp", "send in a busy producer", "enqueue"])
+@pytest.mark.parametrize("way", ["send", "send with a timestamp", "enqueue"])
 @pytest.mark.parametrize("frozen_seconds", [9.999, 60])
 @staged
 async def test_a_record_sent_after_a_freeze_has_its_own_delivery_timeout(script, way, frozen_seconds):
@@ -49,7 +49,6 @@ async def test_a_record_sent_after_a_freeze_has_its_own_delivery_timeout(script,
         if way == "enqueue":
             delivery = await producer.delivery_of(producer.inbox.offer("t", b"new", None, None, (), None))
         else:
-            producer._is_simple = way != "send in a busy producer"
             delivery = await producer.enqueue("t", b"new", timestamp_ms=timestamp_ms)
         assert (await delivery).offset > 0
         with suppress(DeliveryExpired):

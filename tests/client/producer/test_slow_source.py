@@ -1,6 +1,10 @@
-"""A loop over `enqueue` stores its records as it goes, although its source blocks the event loop."""
+"""`send_many` and a loop over `enqueue` store records as they go, although their source blocks the event loop."""
+
+import asyncio
+from types import SimpleNamespace
 
 import pytest
+import time_machine
 
 from ottla.client import Producer, ProducerSettings
 from tests.simulation.applications.network import PLAIN_ADDRESS
@@ -41,3 +45,73 @@ async def test_records_are_stored_again_after_a_restart_of_the_broker(script, ro
         assert await script.world.machine.start() is None
         await load(script, producer, row_seconds, count)
         assert producer.delivered_count > count
+
+
+def rows(script, row_seconds, count, before_each=lambda: None):
+    for _ in range(count):
+        before_each()
+        script.loop.now += row_seconds
+        yield b"row"
+
+
+@pytest.mark.parametrize("clock", ["the system's, frozen", "a frozen argument"])
+@pytest.mark.parametrize(("row_seconds", "count"), PACES)
+@staged
+async def test_a_slow_source_is_noticed_although_the_timestamps_stand_still(script, row_seconds, count, clock):
+    await script.fill("t", 0)
+    now_ms = script.loop.wall_ms()
+    frozen = SimpleNamespace(wall_ms=lambda: now_ms, monotonic=lambda: 0.0)
+    with time_machine.travel(now_ms / 1000, tick=False):
+        async with Producer(PLAIN_ADDRESS, clock=frozen if clock == "a frozen argument" else None) as producer:
+            for row in rows(script, row_seconds, count):
+                await producer.enqueue("t", row)
+            assert producer.delivered_count >= count / 2
+
+
+@pytest.mark.parametrize(("row_seconds", "count"), PACES)
+@staged
+async def test_send_many_stores_as_it_goes_and_lets_other_tasks_run(script, row_seconds, count):
+    await script.fill("t", 0)
+    turns, seen = [], []
+
+    async def tick():
+        while True:
+            turns.append(None)
+            await asyncio.sleep(0.001)
+
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        ticker = asyncio.create_task(tick())
+        source = rows(script, row_seconds, count, lambda: seen.append((producer.delivered_count, len(turns))))
+        assert await producer.send_many("t", source) == count
+        ticker.cancel()
+    delivered_count, turn_count = seen[-1]
+    assert delivered_count >= count / 2
+    assert turn_count >= count / 4
+
+
+@staged
+async def test_full_batches_of_a_quick_source_share_requests(script):
+    await script.fill("t", 0, partitions=4)
+    async with Producer(PLAIN_ADDRESS, settings=ProducerSettings(batch_size=0), clock=script.loop) as producer:
+        await producer.send("t", b"first")
+        script.stage.network.delay = lambda: 1
+        began = script.loop.now
+        for number in range(20):  # five requests may be in flight, so four partitions must share each
+            await producer.enqueue("t", b"row", partition=number % 4)
+        await producer.flush()
+        assert script.loop.now - began < 5
+
+
+@staged
+async def test_a_record_does_not_overtake_one_that_waits_for_a_turn(script):
+    await script.fill("t", 0)
+    with time_machine.travel(script.loop.wall_ms() / 1000, tick=False) as traveller:
+        async with Producer(PLAIN_ADDRESS) as producer:
+            await producer.send("t", b"first")
+
+            async def send(number):
+                script.loop.now += 0.0003
+                traveller.shift(0.0003)  # so only some of the records read the loop's clock
+                return (await producer.send("t", b"row")).offset
+
+            assert await asyncio.gather(*map(send, range(100))) == list(range(1, 101))

@@ -1,6 +1,7 @@
 """Applications that write: every record is stored once and in order, or its failure is reported."""
 
 import asyncio
+from contextlib import suppress
 
 from ottla.client import Producer, ProducerSettings
 from ottla.client.errors import CommitOutcomeUnknown, DeliveryExpired
@@ -140,6 +141,49 @@ class Closer(Writer):
             require(not is_discarded, "discarded buffer", self, failure)
 
 
+class Loader(Writer):
+    """Calls `send_many`, with a source that is quick or waits, and that sometimes raises."""
+
+    async def main(self):
+        self.chosen = {}
+        """The partition of each value, which the model must know before it is sent."""
+        async with new_producer(self, partitioner=lambda topic, key, value, count: self.chosen[value]) as producer:
+            while not self.is_stopping:
+                await asyncio.sleep(self.random.uniform(0, 12))
+                began = self.loop.now
+                try:
+                    await self.load(producer)
+                except KafkaError as error:
+                    self.tolerate(error, began)
+                self.in_progress = []
+
+    async def load(self, producer):
+        topic, writes = self.random.choice(self.stage.writable), {}
+        self.in_progress = list(topic.partitions)
+
+        def values():
+            for _ in range(self.random.randint(0, 12)):
+                self.maybe_fail(0.03)
+                partition = self.random.choice(topic.partitions)
+                key = self.random.choice((b"a", b"b", None)) if self.stage.has_keys else None
+                write = partition.new_write(self.loop.wall_ms(), key, self)
+                value = b"%d" % write.serial
+                writes[value], self.chosen[value] = write, partition.index
+                yield value
+
+        async def slowly():
+            for value in values():
+                yield value
+                await asyncio.sleep(self.random.choice((0, 0.003, 1)))
+
+        source = self.random.choice((values, slowly))()
+        with suppress(Bug):  # the values before it must be stored too
+            count = await producer.send_many(topic.name, source, key=lambda value: writes[value].key)
+            require(count == len(writes), "wrong count", self, count)
+        confirm(writes.values())
+        self.succeeded_at = self.loop.now
+
+
 class TransactionalWriter(Writer):
     """Commits and aborts transactions. A restart fences the previous run."""
 
@@ -175,7 +219,7 @@ class TransactionalWriter(Writer):
         """Only a commit promises anything."""
 
 
-def new_producer(application, **settings):
+def new_producer(application, partitioner=None, **settings):
     choose = application.random.choice
     chosen = ProducerSettings(
         linger_ms=choose((0, 5, 2000)),
@@ -186,7 +230,8 @@ def new_producer(application, **settings):
         max_block_ms=choose((10_000, 60_000)),
         **settings,
     )
-    return Producer(application.address, settings=chosen, cluster=application.cluster, clock=application.loop)
+    options = {"cluster": application.cluster, "clock": application.loop, "partitioner": partitioner}
+    return Producer(application.address, settings=chosen, **options)
 
 
 async def send(producer, partition, write, timestamp_ms=None):

@@ -13,7 +13,7 @@ from tests.simulation.applications.members import Group, Loner, Member
 from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
 from tests.simulation.applications.processors import DEAD, Processor, Workshop, check_dead_letters, watching_decisions
-from tests.simulation.applications.producers import Closer, TransactionalWriter, Writer
+from tests.simulation.applications.producers import Closer, Loader, TransactionalWriter, Writer
 from tests.simulation.applications.replays import Archive, Rejecter, Replayer, TransactionalRejecter
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.stages import MAX_MESSAGE_BYTES, OUTPUT, Line, Transformer
@@ -123,6 +123,8 @@ class Scenario:
             self.writers.append(Service(stage, "transactor", TransactionalWriter))
         if self._has_variant("closer", 0.25):
             self.writers.append(Service(stage, "closer", Closer))
+        if self._has_variant("loader", 0.25) and not stage.has_views:
+            self.writers.append(Service(stage, "loader", Loader))
         kind, count = self.kind, random.randint(2, 3)
         if kind == "group":
             self.groups.append(Group(stage, kind, random.choice(SUBSCRIPTIONS)))

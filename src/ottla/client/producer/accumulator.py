@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch, max_record_bytes
-from ottla.client.producer.delivery import Written
+from ottla.client.producer.results import Written
 from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.common.records.batch import HEADER_BYTES
 from ottla.common.records.builder import BatchBuilder
@@ -56,6 +56,8 @@ class Accumulator:
         self._unsettled: dict[ProducerBatch, None] = {}
         self._refusal: KafkaError | None = None
         self._check_age_at = 0.0
+        self.filled_count = 0
+        """The number of batches that have become full."""
         self.delivered_count = 0
         self.failed_count = 0
         self.written: dict[TopicPartition, Written] = {}
@@ -138,6 +140,7 @@ class Accumulator:
             )
         if queue.open is not None:
             queue.close_open()
+            self.filled_count += 1
             self.mark_due(queue)
         reserved_bytes = max(min(settings.batch_size, FIRST_RESERVATION_BYTES), HEADER_BYTES + record_bytes)
         if not self._reserve(reserved_bytes, 0):
@@ -151,13 +154,13 @@ class Accumulator:
         self._linger(now, batch)
         return batch
 
-    def close_old_batches(self) -> None:
+    def close_old_batches(self, now: float) -> None:
         """Close the batches that are still open long after their linger time. Call this before `append`.
 
         Records expire with their batch. In an outage, or after the process was frozen, a new record would otherwise
         join a batch whose time is nearly or wholly used up. A timer would not do, because that record could precede it.
         """
-        if not self._unsettled or (now := self._loop_guard.now()) < self._check_age_at:
+        if not self._unsettled or now < self._check_age_at:
             return
         step = self._settings.delivery_timeout_ms / 1000 / AGE_STEPS
         self._check_age_at = now + step

@@ -24,6 +24,17 @@ _PRODUCER: Final = Struct(">qhi")
 _CRC: Final = Struct(">I")
 
 
+class Span:
+    """Consecutive records of a batch that one call has appended, from index `start` to before `end`."""
+
+    __slots__ = ("end", "owner", "start")
+
+    def __init__(self, owner: object, start: int, end: int) -> None:
+        self.owner = owner
+        self.start = start
+        self.end = end
+
+
 class ProducerBatch:
     """A batch from its first record until it completes or is split into `parts`.
 
@@ -41,6 +52,7 @@ class ProducerBatch:
         "deadline",
         "done",
         "is_in_doubt",
+        "last_span",
         "log_append_time_ms",
         "parts",
         "queue",
@@ -78,6 +90,8 @@ class ProducerBatch:
         """Indexes of the records whose result the application learns from a callback or `Delivery.result`."""
         self.waiters: dict[asyncio.Future[None], None] = {}
         """One future for each task that awaits a record, in order. Cancelling the task must not cancel `done`."""
+        self.last_span: Span | None = None
+        """The latest records from a `send_many`. That call extends the span if it also appends the next record."""
         self.data: bytes | None = None
         self.rank: tuple[int, ...] = ()
         self.parts: tuple[ProducerBatch, ...] = ()
@@ -109,7 +123,7 @@ class ProducerBatch:
 
     def release_records(self) -> None:
         """Free the records of a completed batch."""
-        self.builder, self.data = BatchBuilder(), None
+        self.builder, self.data, self.last_span = BatchBuilder(), None, None
 
     def seal(self, producer_id: int, producer_epoch: int, base_sequence: int) -> bytes:
         """Return the encoded batch with this producer id, epoch and sequence."""

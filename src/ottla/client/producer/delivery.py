@@ -1,49 +1,23 @@
-"""What a producer reports about its records.
+"""The pending result of one record.
 
 A `Delivery` only points into its batch, so records need no future of their own. It follows the record when a batch is
 split, and raises the record's own error if the broker names one (KIP-467).
 """
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Generator
-from typing import Any, NamedTuple
+from typing import Any, final
+
+from mypy_extensions import mypyc_attr
 
 from ottla.client.arguments.validation import check_callback
 from ottla.client.producer.batching import ProducerBatch
+from ottla.client.producer.results import RecordMetadata, wait_for_result
 from ottla.model import NO_OFFSET
 
 
-class RecordMetadata(NamedTuple):
-    """The location of a written record. `offset` is -1 with acks=0 or if the broker only reported a duplicate."""
-
-    topic: str
-    partition: int
-    offset: int
-    timestamp_ms: int
-
-
-class Written(NamedTuple):
-    """Totals of the records delivered to a partition. The offsets are None with acks=0."""
-
-    records: int = 0
-    size_bytes: int = 0
-    """The size of the batches as sent."""
-    first_offset: int | None = None
-    last_offset: int | None = None
-
-    def and_batch(self, batch: ProducerBatch, base_offset: int) -> Written:
-        """Return the totals including `batch`, written at `base_offset`."""
-        records = self.records + batch.count
-        size_bytes = self.size_bytes + (0 if batch.data is None else len(batch.data))
-        if base_offset < 0:
-            return self._replace(records=records, size_bytes=size_bytes)
-        last_offset = base_offset + batch.count - 1
-        if self.first_offset is None or self.last_offset is None:
-            return Written(records, size_bytes, base_offset, last_offset)
-        return Written(records, size_bytes, min(self.first_offset, base_offset), max(self.last_offset, last_offset))
-
-
+@final
+@mypyc_attr(free_list_len=1)  # most are dropped before the next one is made
 class Delivery:
     """The pending result of `Producer.enqueue`. Awaiting it returns `RecordMetadata` or raises the record's error."""
 
@@ -55,19 +29,7 @@ class Delivery:
         self._timestamp_ms = timestamp_ms
 
     def __await__(self) -> Generator[Any, None, RecordMetadata]:
-        while True:
-            batch, index = self._find()
-            batch.awaited.add(index)
-            if batch.done.done():
-                return self.result()
-            waiter: asyncio.Future[None] = batch.done.get_loop().create_future()
-            batch.waiters[waiter] = None
-            try:
-                yield from waiter
-            except asyncio.CancelledError:
-                batch.waiters.pop(waiter, None)
-                batch.awaited.discard(index)
-                raise
+        return wait_for_result(self._find, self.result)
 
     @property
     def is_done(self) -> bool:
@@ -130,15 +92,3 @@ class Delivery:
             first, second = batch.parts
             batch, index = (first, index) if index < first.count else (second, index - first.count)
         return batch, index
-
-
-def discard_acknowledged(deliveries: deque[Delivery]) -> None:
-    """Remove the leading deliveries of acknowledged batches, which is much cheaper than awaiting each."""
-    acknowledged: ProducerBatch | None = None
-    while deliveries:
-        batch = deliveries[0]._batch
-        if batch is not acknowledged:
-            if not batch.done.done() or batch.error is not None or batch.parts:
-                return
-            acknowledged = batch
-        deliveries.popleft()

@@ -56,6 +56,9 @@ class Inbox:
         """The usual case of `enqueue`, in one call. Returns None if the record cannot be added at once."""
         if self.is_closed or self.is_inherited() or not self.has_space():
             return None
+        serializers = self._router.serializers
+        if not serializers.are_plain and not serializers.can_serialize(topic, key, value):
+            return None
         record = self._router.record(topic, value, key, partition, headers, timestamp_ms)
         self.put(record)
         return record
@@ -87,7 +90,7 @@ class Inbox:
         self._size_bytes = 0
         taken = self.records.copy()
         del self.records[: len(taken)]  # threads may have appended more
-        self._accumulator.close_old_batches()
+        self._router.close_old_batches()
         for record in taken:
             if record.transaction == transaction and record.topic not in blocked:
                 try:

@@ -7,14 +7,13 @@ from mypy_extensions import mypyc_attr
 
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.router import OutgoingRecord, RecordRouter
-from ottla.client.producer.serializing import TopicSerializers
 from ottla.common.records.record import Headers
 
 
 @final
 @mypyc_attr(acyclic=True)
 class Output:
-    """A serialized output that waits for a transaction.
+    """A serialized record that waits for its batch, such as a stage's output that waits for a transaction.
 
     Thousands wait at a time. Unlike an `OutgoingRecord`, this can be part of no cycle, so garbage collection skips it.
     """
@@ -39,9 +38,8 @@ class OutputSerializer:
     An output is a `NewRecord`. It is declared as any tuple, so that the router reports a field of the wrong type.
     """
 
-    def __init__(self, router: RecordRouter, serializers: TopicSerializers | None, topics: Container[str]) -> None:
+    def __init__(self, router: RecordRouter, topics: Container[str]) -> None:
         self._router = router
-        self._serializers = serializers
         self._topics = topics
 
     def is_prepared(self, output: tuple[Any, ...]) -> bool:
@@ -50,13 +48,11 @@ class OutputSerializer:
 
     def has_serializers(self, output: tuple[Any, ...]) -> bool:
         topic, value, key = output[0], output[1], output[2]
-        return self._serializers is None or not self._serializers.missing(topic, key, value)
+        return self._router.serializers.can_serialize(topic, key, value)
 
     def serialize(self, output: tuple[Any, ...]) -> Output:
         """Check and serialize an output whose serializers are at hand."""
         topic, value, key, partition, headers, timestamp_ms = output
-        if self._serializers is not None:
-            key, value = self._serializers.serialize(topic, key, value)
         return Output(self._router.record(topic, value, key, partition, headers, timestamp_ms))
 
     def raw(self, output: NewRecord[bytes, bytes]) -> Output:

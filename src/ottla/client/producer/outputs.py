@@ -14,7 +14,9 @@ from ottla.client.group.membership import race
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.output_serializer import Output, OutputSerializer
+from ottla.client.producer.preparing import prepare
 from ottla.client.producer.producer import Producer
+from ottla.client.producer.runs import OutputRun
 from ottla.client.producer.transactions import TransactionManager, TransactionPhase
 from ottla.client.runtime.logs import client_logger
 from ottla.errors import KafkaError, TopicAuthorizationFailed, UnknownTopicId, UnknownTopicOrPartition
@@ -24,8 +26,6 @@ _log = client_logger(__name__)
 
 TOPIC_WAIT_MS: Final = 5000
 """A handler's place is occupied while a topic is being created, so a missing one is not awaited for long."""
-RECORDS_PER_TURN: Final = 1000
-"""Handlers, heartbeats and the sender run after this many records have been added to a transaction."""
 WATCH_SECONDS: Final = 0.25
 """How often a write that has not ended looks for its topics in the cached metadata."""
 _ABSENCES: Final = (UnknownTopicOrPartition, TopicAuthorizationFailed)
@@ -60,9 +60,8 @@ class OutputWriter:
         self.cluster = producer._cluster
         self._producer = producer
         self._router = producer._router
-        self._serializers = producer._topic_serializers
         self._topics = self.cluster.topics
-        self.serializer = OutputSerializer(self._router, self._serializers, self.cluster.topics)
+        self.serializer = OutputSerializer(self._router, self.cluster.topics)
         self._missing_topics: set[str] = set()
 
     # ---- before a transaction
@@ -70,9 +69,7 @@ class OutputWriter:
     async def prepare(self, output: NewRecord) -> None:
         """Look up an output's topic, and prepare its serializers."""
         await self.look_up(output.topic)
-        if self._serializers is not None:
-            for is_key in self._serializers.missing(output.topic, output.key, output.value):
-                await self._serializers.prepare(output.topic, is_key)
+        await prepare(self._router.serializers.missing(output.topic, output.key, output.value), output.topic)
 
     async def look_up(self, topic: str) -> None:
         """Raise unless the topic exists or is created. Only the first lookup of a missing topic waits for it.
@@ -156,19 +153,9 @@ class OutputWriter:
                 raise UnknownTopicId(str(error))
 
     async def _send(self, records: Sequence[Output]) -> None:
-        producer, transactions = self._producer, self._transactions
-        number, append = transactions.number, self._router.append
-        for start in range(0, len(records), RECORDS_PER_TURN):
-            if start:
-                await asyncio.sleep(0)
-            transactions.check_writable(number)
-            producer._accumulator.close_old_batches()
-            for record in map(Output.to_send, records[start : start + RECORDS_PER_TURN]):
-                if append(record) is None:
-                    record.transaction = number
-                    await producer._place_blocking(record)
+        await self._producer._append_run(OutputRun(self._router, None, list(records)), self._transactions.number)
         async with self.cluster.time_limit(progress=self.cluster.progress):
-            await producer.flush()
+            await self._producer.flush()
 
     async def add_offsets(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], group: GroupMetadata) -> None:
         await self._transactions.send_offsets(offsets, group)

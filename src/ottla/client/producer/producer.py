@@ -10,11 +10,11 @@ request dominates in Python.
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
-from typing import Any, Final, Generic, Self, cast
+from typing import Any, Final, Generic, Self
 
 from ottla.client.arguments.forms import HeadersLike, poll_timeout_ms
 from ottla.client.arguments.validation import (
@@ -25,6 +25,7 @@ from ottla.client.arguments.validation import (
     checked_arguments,
     conform,
     hot_path,
+    wrong_type,
 )
 from ottla.client.errors import BufferFull, ClientClosed, DeliveryExpired
 from ottla.client.network.cluster import Cluster
@@ -35,17 +36,21 @@ from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitio
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.closing import Closing, giving_way_to, report_loss
-from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
+from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.failures import Failures, first_unreported
 from ottla.client.producer.idempotence import Sequencing
+from ottla.client.producer.own_records import OwnRecords
+from ottla.client.producer.preparing import prepare_in_order
+from ottla.client.producer.results import RecordMetadata, Written
 from ottla.client.producer.router import OutgoingRecord, RecordRouter, TopicQueues
-from ottla.client.producer.sender import LONG_HOLD_SECONDS, Sender, SenderSettings
-from ottla.client.producer.serializing import TopicSerializers, split
+from ottla.client.producer.runs import ColumnRun, Run, ValueRun
+from ottla.client.producer.sender import Sender, SenderSettings
+from ottla.client.producer.serializing import RecordSerializers
 from ottla.client.runtime.at_exit import OpenProducer, exit_flush
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer
-from ottla.common.clock import Clock, SystemClock
+from ottla.common.clock import Clock
 from ottla.common.records.compression import Codec, deflate
 from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, RequestTimedOut
@@ -58,7 +63,11 @@ MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
 """Brokers detect duplicates only among a producer's last five batches."""
 MIN_LOOKUP_SECONDS: Final = 5.0
 """How long a lookup may wait for a silent broker if `max_block_ms` is shorter, so that a first send can succeed."""
+LONG_HOLD_SECONDS: Final = 0.05
+"""An application that has kept the event loop from running for this long also waits for its earlier records."""
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
+
+_WITHOUT_TRANSACTION: Final = nullcontext(0)
 
 _log = client_logger(__name__)
 
@@ -152,9 +161,6 @@ class Producer(Generic[SentKeyT, SentValueT]):
         clock: Clock | None = None,
     ) -> None:
         self._settings = settings = settings or ProducerSettings()
-        (plain_key, prepared_key), (plain_value, prepared_value) = split(key_serializer), split(value_serializer)
-        is_plain = prepared_key is None and prepared_value is None
-        self._topic_serializers = None if is_plain else TopicSerializers(prepared_key, prepared_value)
         self._cluster = Cluster(bootstrap, cluster, creates_topics=True)
         acks = _acks(settings.acks)
         self._accumulator = Accumulator(
@@ -193,14 +199,12 @@ class Producer(Generic[SentKeyT, SentValueT]):
             self._cluster.loop_guard,
             self._accumulator,
             stick_bytes=settings.batch_size,
-            wall_ms=(clock or SystemClock()).wall_ms,
-            key_serializer=plain_key,
-            value_serializer=plain_value,
+            wall_ms=None if clock is None else clock.wall_ms,
+            serializers=RecordSerializers(key_serializer, value_serializer),
             partitioner=partitioner,
             placement=settings.partitioner,
         )
         self._cluster.idle_topics = self._router.idle_topics
-        self._is_simple = is_plain and self._transactions is None
         self._failures = Failures()
         self._wait_notice = WaitNotice(self._describe_wait)
         self._at_exit = OpenProducer(
@@ -415,34 +419,120 @@ class Producer(Generic[SentKeyT, SentValueT]):
         Raises:
             Exception: As for `send`, except for the errors of the delivery.
         """
-        if self._is_simple and not self._sender.needs_turn():
+        if self._transactions is None:
             placed = self._router.send(topic, value, key, partition, headers, timestamp_ms)
-            return placed if type(placed) is Delivery else await self._place_blocking(cast(OutgoingRecord, placed))
+            if type(placed) is Delivery:
+                return placed
+            if type(placed) is OutgoingRecord:
+                return await self._place_in_turn(placed)
         return await self._enqueue_in_steps(topic, value, key, partition, headers, timestamp_ms)
 
     async def _enqueue_in_steps(
         self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
     ) -> Delivery:
-        """The slow path of `enqueue`. It also yields to the sender, prepares serializers and checks the transaction."""
-        self._cluster.check_loop()
-        transactions = self._transactions
-        transaction = 0 if transactions is None else transactions.start_send()
+        """The slow path of `enqueue`. It also prepares serializers and checks the transaction."""
+        router = self._router
+        with self._sending() as transaction:
+            if not router.serializers.is_ready(topic, key, value):
+                await prepare_in_order(router.serializers, topic, key, value)
+            record = router.record(topic, value, key, partition, headers, timestamp_ms)
+            return self._place_now(record, transaction) or await self._place_in_turn(record)
+
+    @hot_path
+    async def send_many(
+        self,
+        topic: str,
+        values: Iterable[SentValueT | None] | AsyncIterable[SentValueT | None],
+        *,
+        key: Callable[[Any], SentKeyT | None] | None = None,
+    ) -> int:
+        """Send a record for each value, and wait until all are stored. This is the fastest way to send many records.
+
+        The records get the partitions and the order that a loop over `enqueue` would give them. The call waits and
+        raises only for its own records. Once one of them has failed, it reads no further values.
+
+        Args:
+            topic: The topic name.
+            values: An iterable or an async iterable. Each value is serialized before the next one is read.
+            key: A function that returns the key for a value. By default, the records have no key.
+
+        Returns:
+            The number of records.
+
+        Raises:
+            KafkaError: A record failed. Records that were already on their way may have been stored after it.
+            TypeError: `values` is a single string, bytes object or dict.
+            Exception: `values`, `key` or a serializer has raised it. The earlier records are still delivered.
+        """
+        topic = check_bulk_arguments(topic, values, key)
+        own = OwnRecords()
+        run = ValueRun(self._router, own, topic, iter(()) if isinstance(values, AsyncIterable) else iter(values), key)
         try:
-            if self._sender.needs_turn():
-                await self._let_sender_run()
-            if self._topic_serializers is not None:
-                key, value = await self._topic_serializers.apply(topic, key, value)
-            record = self._router.record(topic, value, key, partition, headers, timestamp_ms)
-            if transactions is not None:
-                record.transaction = transaction
-                transactions.check_writable(transaction)
-            return self._router.place(record) or await self._place_blocking(record)
-        except BaseException as error:
-            self._on_send_failure(transaction, error)
+            with self._sending() as transaction:
+                # Any value may need the serializers, so the topic's name and `key` stand in for the data.
+                if not self._router.serializers.is_ready(topic, key, topic):
+                    await prepare_in_order(self._router.serializers, topic, key, topic)
+                await self._append_run(run, transaction)
+            if isinstance(values, AsyncIterable):
+                await self._append_as_they_come(run, own, values)
+            if run.error is not None:
+                raise run.error
+        except Exception:
+            await self._wait_for(own)
             raise
-        finally:
-            if transactions is not None:
-                transactions.end_send(transaction)
+        await self._wait_for(own)
+        return run.count
+
+    async def _append_as_they_come(self, run: ValueRun, own: OwnRecords, values: AsyncIterable[Any]) -> None:
+        """Each value is a send of its own, so that the source may commit a transaction between two of them."""
+        async for value in values:
+            if own.error is None:  # a record may have failed while the source was waiting
+                record = run.record_of(value)
+                delivery = self._router.place_now(record) if self._transactions is None else None
+                run.note_appended((delivery or await self._enqueue_record(record))._batch)
+            if own.error is not None:
+                break
+
+    async def _wait_for(self, own: OwnRecords) -> None:
+        """Send the records of a `send_many` now, wait for their results, and raise the first error."""
+        self.send_buffered()
+        await own.wait()
+        own.raise_error()
+
+    def _sending(self) -> AbstractContextManager[int]:
+        """Return the block in which a call adds records. It gives the number of the open transaction, or 0."""
+        self._cluster.check_loop()
+        return _WITHOUT_TRANSACTION if self._transactions is None else transactions.Sending(self._transactions)
+
+    async def _enqueue_record(self, record: OutgoingRecord) -> Delivery:
+        """Like `enqueue`, for a record that is already serialized."""
+        with self._sending() as transaction:
+            return self._place_now(record, transaction) or await self._place_in_turn(record)
+
+    async def _append_run(self, run: Run, transaction: int) -> None:
+        """Put all records of a run into batches. An error concerns the record at the index `run.count`."""
+        while True:
+            if self._transactions is not None:
+                self._transactions.check_writable(transaction)
+            if (record := run.append_some()) is not None:
+                record.transaction = transaction
+                run.note_appended((await self._place_blocking(record))._batch)
+            elif run.is_done:
+                return
+            else:
+                await self._let_sender_run()
+
+    def _place_now(self, record: OutgoingRecord, transaction: int) -> Delivery | None:
+        if self._transactions is not None:
+            record.transaction = transaction
+            self._transactions.check_writable(transaction)
+        return self._router.place_now(record)
+
+    async def _place_in_turn(self, record: OutgoingRecord) -> Delivery:
+        """Wait for whatever has kept a record out of its batch: a turn of the event loop, metadata or memory."""
+        if self._router.turns.is_due(record.wall_ns):
+            await self._let_sender_run()
+        return await self._place_blocking(record)
 
     async def _let_sender_run(self) -> None:
         """Give the event loop to the sender, even if the application never waits for anything else.
@@ -451,12 +541,12 @@ class Producer(Generic[SentKeyT, SentValueT]):
         several round trips, and would time out at one turn for each row of a slow source. So after the application has
         held the loop for long, this waits for the oldest batch, for up to a tenth of that time.
         """
-        held_seconds = self._sender.held_seconds()
+        held_seconds = self._router.turns.held_seconds()
         if held_seconds >= LONG_HOLD_SECONDS and (batches := self._accumulator.unsettled):
             await asyncio.wait([batches[0].done], timeout=min(held_seconds / 10, self._settings.max_block_ms / 1000))
         else:
             await asyncio.sleep(0)
-        self._sender.begin_hold()
+        self._router.turns.begin_hold()
 
     async def flush(self) -> None:
         """Send all buffered records now and wait for their results.
@@ -621,7 +711,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
             if self._transactions is not None:
                 self._transactions.check_writable(record.transaction)
             if delivery := self._router.place(record):
-                self._sender.begin_hold()
+                self._router.turns.begin_hold()
                 return delivery
             self._accumulator.check_accepting()
             if self._router.is_routable(record):
@@ -679,9 +769,14 @@ def wait_notice(producer: Producer) -> WaitNotice:
     return producer._wait_notice
 
 
-def topic_serializers(producer: Producer) -> TopicSerializers | None:
-    """Return the serializers that need preparation. For callers that run them themselves."""
-    return producer._topic_serializers
+def check_bulk_arguments(topic: object, values: object, key: object) -> str:
+    """Refuse arguments that `send_many` would misread, and return the topic."""
+    if isinstance(values, str | bytes | bytearray | Mapping):
+        raise wrong_type("values", values, "a list of values; use `send` for a single one")
+    if key is not None and not callable(key):
+        raise wrong_type("key", key, 'a function that returns the key for a value, such as `lambda value: "kitchen"`')
+    name: str = conform("topic", topic, str)
+    return name
 
 
 async def partition_count(producer: Producer, topic: str) -> int:
@@ -694,22 +789,22 @@ async def partition_count(producer: Producer, topic: str) -> int:
         raise
 
 
-async def enqueue_many(
+def column_run(
     producer: Producer,
     topic: str,
     keys: list[bytes | None],
     values: list[bytes | None],
     headers: list[Headers],
     partitions: list[int | None],
-    start: int,
-) -> int:
-    """Enqueue the record at `start`, and all later ones that need not wait. Return the index of the next record.
+) -> Run:
+    """Return serialized records in the form that `enqueue_run` takes."""
+    return ColumnRun(producer._router, topic, keys, values, headers, partitions)
 
-    An error concerns the record at `start`. This is for callers whose producer has no serializers.
-    """
-    await producer.enqueue(topic, values[start], key=keys[start], partition=partitions[start], headers=headers[start])
-    # Nothing has run since that record was placed, so the checks of the producer and its transaction still hold.
-    return producer._router.append_many(topic, keys, values, headers, partitions, start + 1)
+
+async def enqueue_run(producer: Producer, run: Run) -> None:
+    """Like `enqueue` for each record. After an error, `run.count` says how many are in the buffer."""
+    with producer._sending() as transaction:
+        await producer._append_run(run, transaction)
 
 
 def _acks(acks: int | str) -> int:

@@ -13,13 +13,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from ottla.client.arguments.forms import HeadersLike
 from ottla.client.errors import ClientClosed, DeliveryExpired, TransactionAborted
 from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.producer.batching import ProducerBatch
-from ottla.client.producer.delivery import Delivery, RecordMetadata
+from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.inbox import Inbox, size_of
 from ottla.client.producer.producer import Producer
+from ottla.client.producer.results import RecordMetadata
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.runtime.logs import client_logger
 from ottla.errors import InvalidTopicException, KafkaError, UnknownServerError
@@ -92,12 +92,12 @@ class QueueingProducer(Producer):
 
     # ---- calls that follow enqueued records
 
-    async def send_in_order(
-        self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
-    ) -> RecordMetadata:
+    async def send_in_order(self, record: OutgoingRecord) -> RecordMetadata:
         """Like `send`, but behind the records that were enqueued for the topic."""
-        await self.catch_up(topic)
-        return await self.send(topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms)
+        await self.catch_up(record.topic)
+        delivery = await self._enqueue_record(record)
+        self._accumulator.skip_linger_if_alone(delivery._batch)
+        return await delivery
 
     async def flush(self) -> None:
         self.send_buffered()

@@ -8,8 +8,11 @@ retries them until the delivery timeout.
 
 import operator
 import random
+import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, final
+
+from mypy_extensions import mypyc_attr
 
 from ottla.client.arguments.forms import as_headers
 from ottla.client.arguments.validation import conform
@@ -18,26 +21,39 @@ from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, StickyCh
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.delivery import Delivery
+from ottla.client.producer.serializing import RecordSerializers
+from ottla.client.producer.turns import NOT_READ, NS_PER_MS, Turns
 from ottla.client.runtime.loop_guard import LoopGuard
-from ottla.client.serializers import as_bytes
 from ottla.common.inputs.times import ExactTime, is_in_another_unit
 from ottla.common.records.hashing import partition_for_key
 from ottla.common.records.record import Headers
-from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
 LAST_TIMESTAMP_MS: Final = 2**63 - 1
 IDLE_SECONDS: Final = 300.0
 """How long an unused topic stays in metadata requests (Kafka's metadata.max.idle.ms)."""
 
-_new: Final[Any] = object.__new__
-_DELIVERY: Final[Any] = Delivery
+_time_ns: Final = time.time_ns
 
 
+@final
+@mypyc_attr(free_list_len=1)  # most are dropped before the next one is made
 class OutgoingRecord:
     """A checked and serialized record on its way to a batch."""
 
-    __slots__ = ("_batch", "_index", "headers", "key", "partition", "timestamp_ms", "topic", "transaction", "value")
+    __slots__ = (
+        "_batch",
+        "_index",
+        "headers",
+        "key",
+        "partition",
+        "timestamp_ms",
+        "topic",
+        "transaction",
+        "value",
+        "wall_ns",
+    )
 
     def __init__(
         self,
@@ -56,6 +72,8 @@ class OutgoingRecord:
         self.timestamp_ms = timestamp_ms
         self.transaction = 0
         """The number of the transaction in which it was sent."""
+        self.wall_ns = NOT_READ
+        """The reading of the wall clock from which the timestamp comes, for `Turns`."""
         self._batch: ProducerBatch | None = None
         self._index = 0
 
@@ -69,22 +87,7 @@ class OutgoingRecord:
     def delivery(self) -> Delivery | None:
         """A `Delivery`, after `set_place`. It is made on demand, since most applications never ask for it."""
         batch = self._batch
-        return None if batch is None else _delivery(batch, self._index, self.timestamp_ms)
-
-
-def _delivery(batch: ProducerBatch, index: int, timestamp_ms: int) -> Delivery:
-    delivery: Delivery = _new(_DELIVERY)  # compiled code sets the slots faster than `__init__` does
-    delivery._batch, delivery._index, delivery._timestamp_ms = batch, index, timestamp_ms
-    return delivery
-
-
-def _serialized(data: Any, serializer: Callable[[Any], object] | None) -> bytes | None:
-    """This is `serializers.checked`, without its two calls of uncompiled code for bytes and text."""
-    if data is not None and serializer is not None:
-        data = serializer(data)
-    if data is None or isinstance(data, bytes):
-        return data
-    return data.encode() if isinstance(data, str) else as_bytes(data)
+        return None if batch is None else Delivery(batch, self._index, self.timestamp_ms)
 
 
 def _checked_timestamp(given: Any) -> int:
@@ -135,7 +138,10 @@ class TopicQueues:
 
 
 class RecordRouter:
-    """Puts the records of one producer into batches. `metadata` is the cluster's cache of topics."""
+    """Puts the records of one producer into batches.
+
+    `metadata` is the cluster's cache of topics. `wall_ms` replaces the system's clock as the source of timestamps.
+    """
 
     def __init__(
         self,
@@ -144,9 +150,8 @@ class RecordRouter:
         accumulator: Accumulator,
         *,
         stick_bytes: int,
-        wall_ms: Callable[[], int],
-        key_serializer: Callable[[Any], object] | None,
-        value_serializer: Callable[[Any], object] | None,
+        wall_ms: Callable[[], int] | None,
+        serializers: RecordSerializers,
         partitioner: Callable[[str, bytes | None, bytes | None, int], Any] | None,
         placement: str = DEFAULT_PLACEMENT,
     ) -> None:
@@ -155,46 +160,49 @@ class RecordRouter:
         self._accumulator = accumulator
         self._stick_bytes = stick_bytes
         self._wall_ms = wall_ms
-        self._key_serializer = key_serializer
-        self._value_serializer = value_serializer
+        self.serializers = serializers
+        self.turns = Turns(loop_guard, accumulator)
         self._partitioner = partitioner
         self._place_key = None if placement == DEFAULT_PLACEMENT else KEY_PLACEMENTS[placement]
         """None for the default, which compiled code calls directly."""
         self._topics: dict[str, TopicQueues] = {}
-        self._sent_ms = -1
 
     def send(
         self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
-    ) -> Delivery | OutgoingRecord:
-        """`record` and `place` in one call, which is cheaper. Returns the record if it has to wait."""
+    ) -> Delivery | OutgoingRecord | None:
+        """`record` and `place_now` in one call, which is cheaper.
+
+        Returns the record if it has to wait, and None if a serializer must be prepared first.
+        """
         self._loop_guard.check()
+        serializers = self.serializers
+        if not serializers.are_plain and not serializers.is_ready(topic, key, value):
+            return None
         record = self.record(topic, value, key, partition, headers, timestamp_ms)
-        if timestamp_ms is not None or record.timestamp_ms != self._sent_ms:  # otherwise no time has passed
-            self._sent_ms = record.timestamp_ms if timestamp_ms is None else -1
-            self._accumulator.close_old_batches()
-        batch = self.append(record)
-        return record if batch is None else _delivery(batch, batch.count - 1, record.timestamp_ms)
+        delivery = self.place_now(record)
+        return record if delivery is None else delivery
 
     def record(
         self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
     ) -> OutgoingRecord:
-        """Check and serialize the arguments of `Producer.send`, on any thread."""
-        value, key = _serialized(value, self._value_serializer), _serialized(key, self._key_serializer)
-        return self.serialized_record(topic, value, key, partition, headers, timestamp_ms)
+        """Check and serialize the arguments of `Producer.send`, on any thread. The serializers must be prepared."""
+        name: str = topic if isinstance(topic, str) else conform("topic", topic, str)
+        key_bytes = self.serializers.key.apply(name, key)
+        value_bytes = self.serializers.value.apply(name, value)
+        return self.serialized_record(name, value_bytes, key_bytes, partition, headers, timestamp_ms)
 
     def serialized_record(
-        self, topic: Any, value: bytes | None, key: bytes | None, partition: Any, headers: Any, timestamp_ms: Any
+        self, topic: str, value: bytes | None, key: bytes | None, partition: Any, headers: Any, timestamp_ms: Any
     ) -> OutgoingRecord:
-        """Like `record`, for a caller that has run the serializers."""
-        name: str = topic if isinstance(topic, str) else conform("topic", topic, str)
-        return OutgoingRecord(
-            name,
-            key,
-            value,
-            None if partition is None else operator.index(partition),
-            as_headers(headers) if headers else (),
-            self._wall_ms() if timestamp_ms is None else _checked_timestamp(timestamp_ms),
-        )
+        """Like `record`, for a key and a value that the serializers must not see."""
+        number = None if partition is None else operator.index(partition)
+        pairs = as_headers(headers) if headers else ()
+        if timestamp_ms is not None:
+            return OutgoingRecord(topic, key, value, number, pairs, _checked_timestamp(timestamp_ms))
+        wall_ns = _time_ns() if self._wall_ms is None else self._wall_ms() * NS_PER_MS
+        record = OutgoingRecord(topic, key, value, number, pairs, wall_ns // NS_PER_MS)
+        record.wall_ns = wall_ns
+        return record
 
     def queues_of(self, topic: str) -> TopicQueues | None:
         """Return a topic's queues, or None if its metadata is not cached."""
@@ -223,17 +231,27 @@ class RecordRouter:
                 f"topic {record.topic!r} has {queues.count} partitions; partition {record.partition} does not exist"
             )
 
+    def place_now(self, record: OutgoingRecord) -> Delivery | None:
+        """Like `place`, but also return None if the event loop needs a turn first."""
+        batch = None if self.turns.is_due(record.wall_ns) else self.append(record)
+        return None if batch is None else Delivery(batch, batch.count - 1, record.timestamp_ms)
+
     def place(self, record: OutgoingRecord) -> Delivery | None:
         """Append a record to its batch. Returns None if it is not routable or the buffer is full."""
-        self._accumulator.close_old_batches()
+        self.close_old_batches()
         batch = self.append(record)
-        return None if batch is None else _delivery(batch, batch.count - 1, record.timestamp_ms)
+        return None if batch is None else Delivery(batch, batch.count - 1, record.timestamp_ms)
+
+    def close_old_batches(self) -> None:
+        self._accumulator.close_old_batches(self._loop_guard.now())
 
     def append(self, record: OutgoingRecord) -> ProducerBatch | None:
         """Like `place`, but return the batch that now ends with the record. The caller closes the old batches first."""
         queues = self.queues_of(record.topic)
-        if queues is None:
-            return None
+        return None if queues is None else self.append_to(queues, record)
+
+    def append_to(self, queues: TopicQueues, record: OutgoingRecord) -> ProducerBatch | None:
+        """Like `append`, for a caller that has got the topic's queues since the event loop last ran."""
         queues.idle_since = None
         partition, key, value = record.partition, record.key, record.value
         if partition is None:
@@ -249,29 +267,6 @@ class RecordRouter:
         if not 0 <= partition < queues.count:
             return None
         return self._accumulator.append(queues.queues[partition], record.timestamp_ms, key, value, record.headers)
-
-    def append_many(
-        self,
-        topic: str,
-        keys: list[bytes | None],
-        values: list[bytes | None],
-        headers: list[Headers],
-        partitions: list[int | None],
-        start: int,
-    ) -> int:
-        """Append serialized records from index `start` on. Return the index of the first that has to wait or fails."""
-        record = OutgoingRecord(topic, None, None, None, (), self._wall_ms())
-        for index in range(start, len(values)):
-            record.key = keys[index]
-            record.value = values[index]
-            record.headers = headers[index]
-            record.partition = partitions[index]
-            try:
-                if self.append(record) is None:
-                    return index
-            except KafkaError:
-                return index  # the caller sends that record on its own, and gets the error then
-        return len(values)
 
     def _place_anywhere(self, queues: TopicQueues, record: OutgoingRecord) -> ProducerBatch | None:
         sticky, key, value = queues.sticky, record.key, record.value

@@ -49,8 +49,6 @@ TOPIC_IDS_FROM: Final = 13
 """The first version of Produce that names topics by id (KIP-516)."""
 LOGIN_PATIENCE_SECONDS: Final = 5.0
 """How long records wait while logins are refused, which an identity provider's restart may cause."""
-LONG_HOLD_SECONDS: Final = 0.05
-"""How long an application may enqueue records without letting the event loop run."""
 
 
 class SenderSettings(NamedTuple):
@@ -81,8 +79,6 @@ class Sender:
         self._settings = settings
         self._is_woken = False
         """Whether a send pass is scheduled."""
-        self._held_since: float | None = None
-        """The time of the first `enqueue` in this turn of the event loop."""
         self._is_closed = False
         self._in_flight: defaultdict[Connection, int] = defaultdict(int)
         self._timer: asyncio.TimerHandle | None = None
@@ -111,27 +107,6 @@ class Sender:
         if not self._is_woken and not self._is_closed:
             self._is_woken = True
             self._loop_guard.running_loop().call_soon(self._pump)
-
-    def needs_turn(self) -> bool:
-        """Return whether `enqueue` must let the event loop run before it takes another record."""
-        if self._held_since is None:
-            self.begin_hold()
-            return self._is_woken
-        return self._is_woken or self._loop_guard.now() - self._held_since >= LONG_HOLD_SECONDS
-
-    def begin_hold(self) -> None:
-        """Measure the time until the next turn of the event loop, unless that has already begun."""
-        if self._held_since is None:
-            self._loop_guard.check()
-            self._held_since = self._loop_guard.now()
-            self._loop_guard.running_loop().call_soon(self._end_hold)
-
-    def _end_hold(self) -> None:
-        self._held_since = None
-
-    def held_seconds(self) -> float:
-        """Return how long the application has kept the event loop from running."""
-        return 0.0 if self._held_since is None else self._loop_guard.now() - self._held_since
 
     def close(self) -> Awaitable[None]:
         """Stop sending and fail all incomplete batches."""

@@ -1,92 +1,68 @@
-"""Applies a producer's `PreparedSerializer`s, without letting a record overtake one that waits for them."""
+"""Turns keys and values into bytes, on any thread. `preparing.py` does the I/O that some serializers need first."""
 
-import asyncio
-from typing import Any
+from collections.abc import Callable
+from typing import Any, final
 
-from ottla.client.arguments.validation import conform
-from ottla.client.serializers import CheckedSerializer, PreparedSerializer, Serializer, checked
-
-
-class Serialized(bytes):
-    """Data that the blocking producer has already serialized, on the calling thread."""
+from ottla.client.serializers import PreparedSerializer, as_bytes
 
 
-class TopicSerializers:
-    """The functions of a key's and a value's serializer, for each topic. None stands for a plain serializer."""
+@final
+class FieldSerializer:
+    """A producer's serializer for keys, or that for values. A `PreparedSerializer` has a function for each topic."""
 
-    def __init__(self, key: PreparedSerializer | None, value: PreparedSerializer | None) -> None:
-        self._given = {True: key, False: value}
-        self._prepared: dict[tuple[str, bool], CheckedSerializer] = {}
-        self._resets: dict[tuple[str, bool], int] = {}
-        self._last_waiting: dict[str, asyncio.Future[None]] = {}
+    def __init__(self, given: Any, *, is_key: bool) -> None:
+        self.is_key = is_key
+        self.preparer: PreparedSerializer | None = given if isinstance(given, PreparedSerializer) else None
+        self._plain: Callable[[Any], object] | None = given if self.preparer is None else None
+        self._functions: dict[str, Callable[[Any], object]] = {}
+        self._resets: dict[str, int] = {}
 
-    def prepared(self, topic: str, is_key: bool) -> CheckedSerializer | None:
-        """Return the function for a topic's keys or values, if `prepare` has succeeded and it is not outdated."""
-        given = self._given[is_key]
-        if given is None or self._resets.get((topic, is_key)) != given._count_resets():
+    def is_prepared(self, topic: Any) -> bool:
+        """Return whether the function for a topic is at hand, and not outdated."""
+        preparer = self.preparer
+        return preparer is None or self._resets.get(topic) == preparer._count_resets()
+
+    def keep(self, topic: str, function: Callable[[Any], object], resets: int) -> None:
+        """Store the result of a `prepare` that began after so many resets of a test broker."""
+        if self._resets.get(topic) != resets:
+            self._functions[topic] = function
+            self._resets[topic] = resets
+
+    def apply(self, topic: str, data: Any) -> bytes | None:
+        """Serialize a key or value. A result of the wrong type raises, because it would corrupt a shared batch."""
+        if data is None:
             return None
-        return self._prepared[topic, is_key]
-
-    async def prepare(self, topic: str, is_key: bool) -> CheckedSerializer:
-        """Return the function for a topic's keys or values. Raises the serializer's exception."""
-        given = self._given[is_key]
-        assert given is not None
-        resets = given._count_resets()
-        function = checked(await given.prepare(conform("topic", topic, str), is_key=is_key))
-        if self._resets.get((topic, is_key)) != resets:
-            self._prepared[topic, is_key] = function
-            self._resets[topic, is_key] = resets
-        return self._prepared[topic, is_key]
-
-    async def apply(self, topic: str, key: Any, value: Any) -> list[Any]:
-        """Return the key and the value. One that has a plain serializer is unchanged."""
-        missing = self.missing(topic, key, value)
-        if missing or topic in self._last_waiting:
-            await self._prepare_in_order(topic, missing)
-        return self.serialize(topic, key, value)
-
-    def missing(self, topic: str, key: Any, value: Any) -> list[bool]:
-        """Return `is_key` for each function that a record needs and `prepare` has not made yet."""
-        return [
-            is_key
-            for is_key, data in ((True, key), (False, value))
-            if data is not None and self._given[is_key] is not None and self.prepared(topic, is_key) is None
-        ]
-
-    def serialize(self, topic: str, key: Any, value: Any) -> list[Any]:
-        """Like `apply`, if nothing is missing. Any thread may call this."""
-        return [self._serialize(topic, True, key), self._serialize(topic, False, value)]
-
-    def _serialize(self, topic: str, is_key: bool, data: Any) -> Any:
-        if data is None or self._given[is_key] is None:
+        if self._plain is not None:
+            data = self._plain(data)
+        elif self.preparer is not None:
+            data = self._functions[topic](data)
+        if data is None or isinstance(data, bytes):
             return data
-        return bytes(data) if type(data) is Serialized else self._prepared[topic, is_key](data)
-
-    async def _prepare_in_order(self, topic: str, missing: list[bool]) -> None:
-        """Prepare the `missing` serializers, then wait for the topic's earlier records that are still preparing.
-
-        Even a record that needs no preparation, such as a tombstone, waits here, so that it cannot overtake them.
-        """
-        earlier = self._last_waiting.get(topic)
-        own = self._last_waiting[topic] = asyncio.get_running_loop().create_future()
-
-        def finish(_: object = None) -> None:
-            own.set_result(None)
-            if self._last_waiting.get(topic) is own:
-                del self._last_waiting[topic]
-
-        try:
-            for is_key in missing:
-                await self.prepare(topic, is_key)
-            if earlier is not None:
-                await asyncio.shield(earlier)
-        finally:
-            if earlier is None or earlier.done():
-                finish()
-            else:
-                earlier.add_done_callback(finish)
+        return data.encode() if isinstance(data, str) else as_bytes(data)
 
 
-def split(serializer: Serializer | PreparedSerializer | None) -> tuple[Serializer | None, PreparedSerializer | None]:
-    """Return a serializer as the first item if it is a plain function, and otherwise as the second."""
-    return (None, serializer) if isinstance(serializer, PreparedSerializer) else (serializer, None)
+@final
+class RecordSerializers:
+    """The two serializers of a producer."""
+
+    def __init__(self, key: Any, value: Any) -> None:
+        self.key = FieldSerializer(key, is_key=True)
+        self.value = FieldSerializer(value, is_key=False)
+        self.are_plain = self.key.preparer is None and self.value.preparer is None
+        self.last_waiting: dict[str, Any] = {}
+        """For each topic, a future that is done when the latest record that waits for a preparation may go on."""
+
+    def can_serialize(self, topic: Any, key: Any, value: Any) -> bool:
+        """Return whether the functions that a record needs are at hand."""
+        return self.are_plain or (
+            (key is None or self.key.is_prepared(topic)) and (value is None or self.value.is_prepared(topic))
+        )
+
+    def is_ready(self, topic: Any, key: Any, value: Any) -> bool:
+        """Return whether a record can be serialized now, without overtaking one that waits for a preparation."""
+        return self.are_plain or (topic not in self.last_waiting and self.can_serialize(topic, key, value))
+
+    def missing(self, topic: Any, key: Any, value: Any) -> list[FieldSerializer]:
+        """Return the serializers that must be prepared for a record."""
+        needed = [field for field, data in ((self.key, key), (self.value, value)) if data is not None]
+        return [field for field in needed if not field.is_prepared(topic)]

@@ -95,6 +95,24 @@ class TransactionPhase(Enum):
 _WRITABLE: Final = (TransactionPhase.OPEN, TransactionPhase.FLUSHING)
 
 
+class Sending:
+    """A block that adds records to the open transaction, and gives its number. The commit waits for the block."""
+
+    __slots__ = ("_number", "_transactions")
+
+    def __init__(self, transactions: TransactionManager) -> None:
+        self._transactions = transactions
+
+    def __enter__(self) -> int:
+        self._number = self._transactions.start_send()
+        return self._number
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if error is not None:
+            self._transactions.fail_send(self._number, error)
+        self._transactions.end_send(self._number)
+
+
 class TransactionManager:
     """The transactions of one producer. `wake` schedules a pass of the sender."""
 

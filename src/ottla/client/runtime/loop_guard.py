@@ -1,6 +1,10 @@
 """Ties a client to the event loop that uses it first."""
 
 import asyncio
+from typing import Final
+
+_get_running_loop: Final = asyncio.get_running_loop
+"""Bound early, because compiled code would look it up for each record."""
 
 
 class LoopGuard:
@@ -28,7 +32,7 @@ class LoopGuard:
 
     def check(self) -> None:
         """Raise `RuntimeError` on any event loop but the first, where a call would wait forever."""
-        loop = asyncio.get_running_loop()
+        loop = _get_running_loop()
         if self._loop is None:
             self._loop = loop
         elif loop is not self._loop:

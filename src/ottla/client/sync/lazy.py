@@ -17,8 +17,8 @@ from typing import Any, Final
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.partitioner import Partitioner
-from ottla.client.producer.delivery import Written
 from ottla.client.producer.producer import ProducerSettings
+from ottla.client.producer.results import Written
 from ottla.client.runtime.loop_thread import shared_loop
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer

@@ -3,40 +3,33 @@
 import asyncio
 import operator
 import sys
-from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Generic
 
-from ottla.client.arguments.forms import HeadersLike, as_headers, poll_timeout_ms
-from ottla.client.arguments.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
+from ottla.client.arguments.forms import HeadersLike, poll_timeout_ms
+from ottla.client.arguments.validation import check_callback, checked_arguments, hot_path
 from ottla.client.errors import ClientClosed
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
 from ottla.client.producer.closing import giving_way_to
-from ottla.client.producer.delivery import Delivery, RecordMetadata, Written, discard_acknowledged
-from ottla.client.producer.producer import ProducerSettings
+from ottla.client.producer.feed import Feed
+from ottla.client.producer.preparing import prepare
+from ottla.client.producer.producer import ProducerSettings, check_bulk_arguments
 from ottla.client.producer.queueing import QueueingProducer
+from ottla.client.producer.results import RecordMetadata, Written
 from ottla.client.producer.router import OutgoingRecord
-from ottla.client.producer.serializing import Serialized
 from ottla.client.runtime.at_exit import exit_flush
-from ottla.client.runtime.loop_thread import LoopThread, shared_loop
+from ottla.client.runtime.loop_thread import shared_loop
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
-from ottla.client.serializers import AnySerializer, CheckedSerializer, PreparedSerializer, Serializer, as_bytes, checked
+from ottla.client.serializers import AnySerializer
 from ottla.client.sync.base import Client, blocking, opened, within
 from ottla.common.clock import Clock
-from ottla.errors import KafkaError
 from ottla.model import TopicPartition
-
-FEED_BYTES: Final = 1 << 20
-"""How far `send_many` reads ahead of the producer's buffer."""
-FEED_RECORD_BYTES: Final = 64
-"""What each value counts for besides its size, so that empty values are limited too."""
-
 
 _new: Final = object.__new__
 
@@ -90,78 +83,6 @@ class BlockingDelivery:
         self._producer._target.when_placed(self._record, lambda it: it.add_done_callback(lambda _: callback(self)))
 
 
-class _Feed:
-    """Streams the values of one `send_many` call to the loop without a thread switch per record."""
-
-    def __init__(self, loop: LoopThread, producer: QueueingProducer, topic: str) -> None:
-        self._loop = loop
-        self._producer = producer
-        self._topic = topic
-        self._values: deque[tuple[bytes | None, int | None]] = deque()
-        self._deliveries: deque[Delivery] = deque()
-        self._lock = asyncio.Lock()
-        self._partition_count = 0
-        self._is_scheduled = False
-        self._error: Exception | None = None
-        """The first error on the loop. The calling thread raises it, and no later value is sent."""
-
-    def extend(self, values: Iterable[Any], serializer: CheckedSerializer, partitioner: Partitioner | None) -> int:
-        """Queue values from the application's thread and return their number, or raise the error of an earlier one."""
-        count = size_bytes = 0
-        for value in values:
-            if self._error is not None:
-                raise self._error
-            data = value if serializer is as_bytes and type(value) is bytes else _serialize(serializer, value)
-            self._values.append((data, None if partitioner is None else self._partition(partitioner, data)))
-            count += 1
-            size_bytes += FEED_RECORD_BYTES + len(data or b"")
-            if size_bytes >= FEED_BYTES:
-                size_bytes = 0
-                self._loop.run(self._drain())
-            elif not self._is_scheduled:
-                self._is_scheduled = True
-                self._loop.start(self._drain)
-        return count
-
-    def _partition(self, partitioner: Partitioner, value: bytes | None) -> int:
-        if not self._partition_count:
-            self._loop.run(self._count_partitions())
-        return _choose(partitioner, self._topic, None, value, self._partition_count)
-
-    async def _count_partitions(self) -> None:
-        self._partition_count = await async_producer.partition_count(self._producer, self._topic)
-
-    async def _drain(self) -> None:
-        async with self._lock:
-            self._is_scheduled = False
-            try:
-                await self._producer.catch_up(self._topic)
-                while self._values and self._error is None:
-                    value, partition = self._values.popleft()
-                    self._deliveries.append(await self._producer.enqueue(self._topic, value, partition=partition))
-                if self._partition_count:
-                    await self._count_partitions()  # the topic may grow during a long call
-                while self._deliveries and self._deliveries[0].is_done:
-                    await self._deliveries.popleft()
-                    discard_acknowledged(self._deliveries)
-            except Exception as error:
-                self._error = self._error or error
-
-    async def finish(self) -> None:
-        """Wait for this call's records. `flush` would also raise the errors of other threads' records."""
-        await self._drain()
-        self._producer.send_buffered()
-        while self._deliveries:
-            try:
-                await self._deliveries.popleft()
-                discard_acknowledged(self._deliveries)
-            except KafkaError as error:
-                self._error = self._error or error
-                error.__traceback__ = None  # shared by the batch's records; it would grow with each
-        if self._error is not None:
-            raise self._error
-
-
 @checked_arguments
 class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
     """A blocking `ottla.client.Producer`, which documents the arguments. It connects on creation.
@@ -184,24 +105,19 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
     ) -> None:
         self._loop = shared_loop()
         self._partitioner = partitioner
-        self._serializers = {
-            is_key: None if isinstance(given, PreparedSerializer) else checked(given)
-            for is_key, given in ((True, key_serializer), (False, value_serializer))
-        }
         self._target = self._loop.run(
             opened(
                 QueueingProducer,
                 bootstrap,
                 settings=settings,
-                key_serializer=_unless_serialized(key_serializer),
-                value_serializer=_unless_serialized(value_serializer),
+                key_serializer=key_serializer,
+                value_serializer=value_serializer,
                 partitioner=partitioner,
                 cluster=cluster,
                 clock=clock,
             )
         )
-        self._is_plain = key_serializer is None and value_serializer is None and partitioner is None
-        self._is_simple = self._is_plain and self._target.transactions is None
+        self._is_simple = partitioner is None and self._target.transactions is None
         self._inbox = self._target.inbox
 
     start = blocking(async_producer.Producer.start)
@@ -239,12 +155,9 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
         """Send a record and wait until it is stored. See `ottla.client.Producer.send`."""
-        sent_value: Any = value
-        sent_key: Any = key
-        if not self._is_plain:
-            sent_value, sent_key, partition = self._run_user_code(topic, value, key, partition)
-        pairs = as_headers(headers) if headers else ()
-        return self._loop.run(self._target.send_in_order(topic, sent_value, sent_key, partition, pairs, timestamp_ms))
+        record = self._record(topic, value, key, partition, headers, timestamp_ms)
+        self._choose_partition(record)
+        return self._loop.run(self._target.send_in_order(record))
 
     send_and_wait = send
     """The same as `send`."""
@@ -286,13 +199,8 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         if inbox.is_closed or inbox.is_inherited():
             self._loop.check_usable()
             raise ClientClosed
-        if self._is_plain:
-            record = target.router.record(topic, value, key, partition, headers, timestamp_ms)
-        else:
-            value_bytes, key_bytes, partition = self._run_user_code(topic, value, key, partition)
-            record = target.router.serialized_record(topic, value_bytes, key_bytes, partition, headers, timestamp_ms)
-        if target.transactions is not None:
-            record.transaction = target.transactions.open_number()
+        record = self._record(topic, value, key, partition, headers, timestamp_ms)
+        self._complete(record)
         if not inbox.has_space() and not self._loop.is_current:  # a callback cannot wait, so it may exceed the limit
             self._loop.run(target.wait_for_space(record))
         inbox.put(record)
@@ -302,50 +210,40 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
             delivery.result(CLEANUP_SECONDS * 1000)
         return delivery
 
-    def _run_user_code(
-        self, topic: str, value: Any, key: Any, partition: int | None
-    ) -> tuple[bytes | None, bytes | None, int | None]:
-        """Return a record's value, key and partition. Serializers and the partitioner run on the calling thread."""
-        key = None if key is None else _serialize(self._serializer(topic, is_key=True), key)
-        value = None if value is None else _serialize(self._serializer(topic, is_key=False), value)
-        if partition is None and self._partitioner is not None:
-            count = self._target.cached_partition_count(topic)
-            count = count or self._loop.run(async_producer.partition_count(self._target, topic))
-            partition = _choose(self._partitioner, topic, key, value, count)
-        return value, key, partition
-
     @hot_path
-    def send_many(self, topic: str, values: Iterable[SentValueT | None]) -> int:
-        """Send keyless records and wait for all acknowledgements.
+    def send_many(
+        self, topic: str, values: Iterable[SentValueT | None], *, key: Callable[[Any], SentKeyT | None] | None = None
+    ) -> int:
+        """Send a record for each value, and wait until all are stored. See `ottla.client.Producer.send_many`."""
+        topic = check_bulk_arguments(topic, values, key)
+        self._prepare(topic, key, topic)  # any value may need the serializers, so these two stand in for the data
+        feed = Feed(self._loop, self._target, topic, None if self._is_simple else self._complete)
+        return feed.send_all(iter(values), key)
 
-        Args:
-            topic: The topic name.
-            values: The values, read lazily. If iterating or serializing raises, earlier values are still delivered.
+    # The serializers and the partitioner run on the calling thread, where they may block or use a client.
 
-        Returns:
-            The number of records.
+    def _record(
+        self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
+    ) -> OutgoingRecord:
+        self._prepare(topic, key, value)
+        return self._target.router.record(topic, value, key, partition, headers, timestamp_ms)
 
-        Raises:
-            KafkaError: A record failed.
-            TypeError: `values` is a single string, bytes object or dict.
-        """
-        if isinstance(values, str | bytes | bytearray | Mapping):
-            raise wrong_type("values", values, "a list of values; use `send` for a single one")
-        feed = _Feed(self._loop, self._target, conform("topic", topic, str))
-        try:
-            count = feed.extend(values, self._serializer(topic, is_key=False), self._partitioner)
-        except Exception:
-            self._loop.run(feed.finish())
-            raise
-        self._loop.run(feed.finish())
-        return count
+    def _prepare(self, topic: str, key: Any, value: Any) -> None:
+        serializers = self._target.router.serializers
+        if not serializers.can_serialize(topic, key, value):
+            self._loop.run(prepare(serializers.missing(topic, key, value), topic))
 
-    def _serializer(self, topic: str, *, is_key: bool) -> CheckedSerializer:
-        if (plain := self._serializers[is_key]) is not None:
-            return plain
-        serializers = async_producer.topic_serializers(self._target)
-        assert serializers is not None
-        return serializers.prepared(topic, is_key) or self._loop.run(serializers.prepare(topic, is_key))
+    def _complete(self, record: OutgoingRecord) -> None:
+        """Give a record the partitioner's choice, and the transaction that is open now."""
+        self._choose_partition(record)
+        if (transactions := self._target.transactions) is not None:
+            record.transaction = transactions.open_number()
+
+    def _choose_partition(self, record: OutgoingRecord) -> None:
+        if record.partition is None and self._partitioner is not None:
+            count = self._target.cached_partition_count(record.topic)
+            count = count or self._loop.run(async_producer.partition_count(self._target, record.topic))
+            record.partition = operator.index(self._partitioner(record.topic, record.key, record.value, count))
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -407,23 +305,3 @@ async def _inside(notice: AbstractContextManager[None], work: Callable[[], Await
     """The calling thread chooses the notice, because the loop cannot see which exception that thread is handling."""
     with notice:
         await work()
-
-
-def _choose(partitioner: Partitioner, topic: str, key: bytes | None, value: bytes | None, count: int) -> int:
-    key, value = key and bytes(key), value and bytes(value)  # without the `Serialized` marker
-    return operator.index(partitioner(topic, key, value, count))
-
-
-def _serialize(serializer: CheckedSerializer, value: object) -> bytes | None:
-    data = None if value is None else serializer(value)
-    return data if data is None or serializer is as_bytes else Serialized(data)
-
-
-def _unless_serialized(serializer: Serializer | PreparedSerializer | None) -> Serializer | PreparedSerializer | None:
-    """Wrap a serializer so that it skips what the calling thread has serialized already.
-
-    The asyncio producer still needs the serializer, for the values that are sent through `Producer.call`.
-    """
-    if serializer is None or isinstance(serializer, PreparedSerializer):
-        return serializer
-    return lambda value: bytes(value) if isinstance(value, Serialized) else serializer(value)

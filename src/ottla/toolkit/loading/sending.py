@@ -10,7 +10,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.errors import CommitOutcomeUnknown
-from ottla.client.producer.producer import Producer, ProducerSettings, enqueue_many, wait_notice
+from ottla.client.producer.producer import Producer, ProducerSettings, column_run, enqueue_run, wait_notice
 from ottla.common.config.values import INT32_MAX
 from ottla.common.inputs.doubts import Doubt, doubt
 from ottla.common.inputs.mistakes import Mistake
@@ -304,17 +304,15 @@ class TopicSender:
                     await self._send_record(record)
 
     async def _send_run(self, run: InputRun) -> None:
-        start = 0
-        while start < len(run):
-            try:
-                end = await enqueue_many(
-                    self.producer, self._topic, run.keys, run.values, run.headers, run.partitions, start
-                )
-            except _RECORD_ERRORS as error:
-                raise type(error)(f"{run.where(start)}: {error}") from None
-            self._accepted_count += end - start
-            self._last_accepted = run.where(end - 1)
-            start = end
+        records = column_run(self.producer, self._topic, run.keys, run.values, run.headers, run.partitions)
+        try:
+            await enqueue_run(self.producer, records)
+        except _RECORD_ERRORS as error:
+            raise type(error)(f"{run.where(min(records.count, len(run) - 1))}: {error}") from None
+        finally:
+            if records.count:
+                self._accepted_count += records.count
+                self._last_accepted = run.where(records.count - 1)
 
     async def _send_record(self, record: InputRecord) -> None:
         # A rejected record fails its whole batch while later batches succeed, so send a risky one on its own.

@@ -7,10 +7,10 @@ from typing import Final, Protocol
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import race
-from ottla.client.producer.delivery import RecordMetadata
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import set_configs_of_new_topic
 from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.client.producer.results import RecordMetadata
 from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS, receipt_of
 from ottla.common.config.values import INT32_MAX
 from ottla.common.records.record import Headers

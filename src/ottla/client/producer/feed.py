@@ -1,0 +1,89 @@
+"""Streams the values of one blocking `send_many` to the event loop, without a thread switch for each.
+
+The calling thread reads and serializes the values, and adds them to a list. A task on the loop empties that list into
+batches, so a slow source's records are sent as they come. After each megabyte, the thread waits for that task, which
+limits the memory.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from ottla.client.producer.own_records import OwnRecords
+from ottla.client.producer.queueing import QueueingProducer
+from ottla.client.producer.router import OutgoingRecord
+from ottla.client.producer.runs import OutputRun, ValueRun
+from ottla.client.runtime.loop_thread import LoopThread
+
+
+class Feed:
+    """One call. `complete` runs on the calling thread, and gives each record its partition and its transaction."""
+
+    def __init__(
+        self,
+        loop: LoopThread,
+        producer: QueueingProducer,
+        topic: str,
+        complete: Callable[[OutgoingRecord], None] | None,
+    ) -> None:
+        self._loop = loop
+        self._producer = producer
+        self._topic = topic
+        self._complete = complete
+        self._own = OwnRecords()
+        self._run = OutputRun(producer.router, self._own, [])
+        self._lock = asyncio.Lock()
+        self._is_interrupted = False
+        self._transaction = 0
+        """The transaction of all records in the list."""
+
+    # ---- on the calling thread
+
+    def send_all(self, values: Iterator[Any], key: Callable[[Any], Any] | None) -> int:
+        """Send the values, wait for their results, and return their number."""
+        source = ValueRun(self._producer.router, self._own, self._topic, values, key)
+        complete = None if self._complete is None else self._complete_in_order
+        try:
+            while self._run.read_ahead(source, complete, self._schedule) and self._own.error is None:
+                self._loop.run(self._drain())
+            if source.error is not None:
+                raise source.error
+        except Exception:
+            self._loop.run(self._finish())
+            raise
+        self._loop.run(self._finish())
+        return self._run.count
+
+    def _complete_in_order(self, record: OutgoingRecord) -> None:
+        """If the source has begun another transaction, the records of the earlier one must leave the list first."""
+        assert self._complete is not None
+        self._complete(record)
+        if record.transaction != self._transaction:
+            self._loop.run(self._drain())
+            self._transaction = record.transaction
+
+    def _schedule(self) -> None:
+        self._loop.start(self._drain)
+
+    # ---- on the loop
+
+    async def _drain(self) -> None:
+        """Empty the list. A commit waits for this, so it includes each value that was read before it."""
+        async with self._lock:
+            self._run.is_scheduled = False
+            if not self._run.has_records or self._own.error is not None or self._is_interrupted:
+                return
+            transaction = self._transaction
+            try:
+                with self._producer._sending():
+                    await self._producer.catch_up(self._topic)
+                    await self._producer._append_run(self._run, transaction)
+            except Exception as error:
+                self._own.fail(error)
+            except asyncio.CancelledError:  # Ctrl-C may have dropped a record, so the later ones must not follow
+                self._is_interrupted = True
+                raise
+
+    async def _finish(self) -> None:
+        await self._drain()
+        await self._producer._wait_for(self._own)

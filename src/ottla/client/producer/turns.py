@@ -1,0 +1,69 @@
+"""Decides when a program that sends record after record must let the event loop run.
+
+`enqueue` rarely has to wait, so a loop over it would keep the sender and all other tasks from running. The time from
+the first record until the event loop runs again is a *hold*. Once a hold has lasted `TURN_SECONDS` or has filled
+`TURN_BATCHES` batches, the next record first gives the event loop a turn. Those batches then share their requests.
+
+Reading the loop's clock for each record would cost a fifth of `enqueue`. But the record's timestamp has just been read
+from the wall clock, and that can show that hardly any time has passed. A wall clock that has not moved at all shows
+nothing, because a test may have frozen it.
+"""
+
+from typing import Final, final
+
+from ottla.client.producer.accumulator import Accumulator
+from ottla.client.runtime.loop_guard import LoopGuard
+
+TURN_SECONDS: Final = 0.002
+TURN_BATCHES: Final = 8
+NS_PER_MS: Final = 1_000_000
+NOT_READ: Final = 0
+"""Stands for the wall clock's time if it has not just been read."""
+
+
+@final
+class Turns:
+    """The current hold of one producer."""
+
+    def __init__(self, loop_guard: LoopGuard, accumulator: Accumulator) -> None:
+        self._loop_guard = loop_guard
+        self._accumulator = accumulator
+        self._held_since: float | None = None
+        self._due_at_count = 0
+        self._is_due = False
+        """Stays set until the loop has run, so that no task's record overtakes one that waits for the turn."""
+        self._latest_ns = NOT_READ
+        self._check_at_ns = NOT_READ
+
+    def is_due(self, wall_ns: int) -> bool:
+        """Return whether the event loop needs a turn. Call this before an append, because it closes old batches."""
+        earlier_ns = self._latest_ns
+        self._latest_ns = wall_ns
+        if not earlier_ns < wall_ns < self._check_at_ns:
+            self._check_at_ns = wall_ns + NS_PER_MS
+            self._check_time()
+        return self._is_due or self._accumulator.filled_count >= self._due_at_count
+
+    def _check_time(self) -> None:
+        now = self._loop_guard.now()
+        self._accumulator.close_old_batches(now)
+        if self._held_since is None:
+            self._held_since = now
+            self._due_at_count = self._accumulator.filled_count + TURN_BATCHES
+            self._loop_guard.running_loop().call_soon(self._end_hold)
+        elif now - self._held_since >= TURN_SECONDS:
+            self._is_due = True
+
+    def begin_hold(self) -> None:
+        """Start to measure the time until the event loop runs, unless that has already begun."""
+        if self._held_since is None:
+            self._check_time()
+
+    def held_seconds(self) -> float:
+        """Return how long the application has kept the event loop from running."""
+        return 0.0 if self._held_since is None else self._loop_guard.now() - self._held_since
+
+    def _end_hold(self) -> None:
+        self._held_since = None
+        self._is_due = False
+        self._check_at_ns = NOT_READ
