@@ -33,6 +33,7 @@ RECORDS: Final = [
     (json.dumps({"id": number, "item": "coffee", "total": number * 0.37, "note": "x" * 50}).encode(), b"u%d" % number)
     for number in range(1000)
 ]
+KEYS: Final = dict(RECORDS)
 
 
 class Stopwatch:
@@ -106,6 +107,11 @@ def blocking_produce(address: str, topic: str, watch: Stopwatch) -> None:
             producer.enqueue(topic, value, key=key)
 
 
+def blocking_send_many(address: str, topic: str, watch: Stopwatch) -> None:
+    with sync.Producer(address) as producer:
+        producer.send_many(topic, watch.over(cycle(KEYS)), key=KEYS.get)
+
+
 def blocking_consume(address: str, topic: str, watch: Stopwatch) -> None:
     with sync.Consumer(address, group=uuid4().hex, enable_auto_commit=True, auto_offset_reset="earliest") as consumer:
         consumer.subscribe(topic)
@@ -117,6 +123,11 @@ async def asyncio_produce(address: str, topic: str, watch: Stopwatch) -> None:
     async with client.Producer(address) as producer:
         for value, key in watch.over(cycle(RECORDS)):
             await producer.enqueue(topic, value, key=key)
+
+
+async def asyncio_send_many(address: str, topic: str, watch: Stopwatch) -> None:
+    async with client.Producer(address) as producer:
+        await producer.send_many(topic, watch.over(cycle(KEYS)), key=KEYS.get)
 
 
 async def asyncio_consume(address: str, topic: str, watch: Stopwatch) -> None:
@@ -134,7 +145,12 @@ async def asyncio_consume(address: str, topic: str, watch: Stopwatch) -> None:
 type Loop = Callable[[str, str, Stopwatch], Any]
 
 COMPARED: Final[dict[Loop, dict[str, Loop]]] = {
-    confluent_produce: {"blocking producer, `enqueue`": blocking_produce, "asyncio producer": asyncio_produce},
+    confluent_produce: {
+        "blocking producer, `send_many`": blocking_send_many,
+        "asyncio producer, `send_many`": asyncio_send_many,
+        "blocking producer, `enqueue`": blocking_produce,
+        "asyncio producer, `enqueue`": asyncio_produce,
+    },
     confluent_consume: {"blocking `for record in consumer`": blocking_consume, "asyncio consumer": asyncio_consume},
 }
 
