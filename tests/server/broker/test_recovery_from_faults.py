@@ -14,6 +14,7 @@ from ottla.model import format_uuid
 from ottla.server.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
 from ottla.server.broker.metadata.controller import MANY_PARTITIONS
 from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.server.storage import maintenance
 from ottla.server.storage.tools.repair import repair_partition
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import GROUP
@@ -158,9 +159,11 @@ async def test_compaction_is_reported_until_its_compiled_modules_can_be_loaded(w
     for _ in range(2):
         await client.append(topic.partitions[0])
         await asyncio.sleep(1)
-    with patch.dict(
-        sys.modules, {"ottla.server.storage.cleanup.cleaner": None}
-    ):  # raises `ImportError`, as dlopen does
+    cleaner = "ottla.server.storage.cleanup.cleaner"
+    with pytest.MonkeyPatch.context() as modules:
+        modules.setitem(sys.modules, cleaner, None)  # raises `ImportError`, as dlopen does
+        # A lazy import runs once in a process, so it is set up again in case an earlier test has used the cleaner.
+        exec(f"lazy from {cleaner} import Cleaner", vars(maintenance))
         await asyncio.sleep(MINUTE)
         assert "compaction cannot start" in problems(world)
     await asyncio.sleep(2)
