@@ -241,7 +241,8 @@ def _is_raised_trim(trials, breach):
     before, after = (
         read_offsets(disk, breach.damage.path) for disk in (trials.original, trials.damaged(breach.damage))
     )
-    return any(offset > before.get(partition, 0) for partition, offset in after.items())
+    raised = {partition.topic for partition, offset in after.items() if offset > before.get(partition, 0)}
+    return bool(raised) and (breach.command == "verify" or "jafka" in raised)  # which has no leader epochs
 
 
 def _is_first_snapshot(trials, breach):

@@ -282,6 +282,22 @@ def test_a_trim_that_the_log_has_never_had_hides_no_records():
     assert served(log) == list(range(1, 11))
 
 
+def test_a_repair_does_not_vouch_for_a_raised_trim():
+    log, backup = trimmed(1)
+    log.disk.write(TRIMS, log.disk.read(TRIMS).replace(b"t 0 1", b"t 0 9"))
+    (doubt,) = repair_from(backup, log).doubts
+    assert "trims t-0 to offset 9; unless you asked for that trim, write 1 in" in doubt.problem
+    assert repair(log) == [f"{TRIMS}: {doubt.problem}"]
+
+
+def test_rebuilt_leader_epochs_cast_no_doubt_on_a_trim():
+    log, backup = trimmed(3)
+    log.disk.remove(EPOCHS)
+    assert served(log) == list(range(3, 11))
+    log.stop()
+    assert repair_from(backup, log).is_whole
+
+
 def test_the_trim_of_another_topic_of_that_name_is_not_used():
     log, backup = trimmed(3)
     backup.write(f"{DIRECTORY}/partition.metadata", b"version: 0\ntopic_id: " + b"B" * 21 + b"A")

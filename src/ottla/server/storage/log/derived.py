@@ -39,6 +39,7 @@ def load_epochs(log: LoadingLog) -> None:
             _replay_epochs(log, segment)
     except KafkaError as error:
         _log.warning("%s: leader epochs were only partly rebuilt: %s", log.partition, error)
+    log.epochs.truncate_from_start(log.log_start_offset)  # as the trim did, which a repair relies on
     log.write_epochs(log.epochs.store)
 
 

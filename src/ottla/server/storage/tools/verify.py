@@ -146,7 +146,8 @@ class Verifier:
             verdict.add_rebuildable(Finding(found.displaced.path, found.displaced.reason))
         _judge_inventory(verdict, files, log)
         if self.whole_segments is None:
-            _judge_epochs(verdict, files, log, epochs)
+            _judge_epochs(verdict, log, epochs)
+            _judge_trim(verdict, files, log, epochs)
         if found.jafka_tail is not None and not has_only_jafka_segments(files, log.path):
             # This is only a copy for Jafka's clients, which is cut back to its index whenever it is opened.
             verdict.findings.remove(found.jafka_tail)
@@ -226,19 +227,27 @@ def _judge_inventory(verdict: Verdict, files: FileSystem, log: StoredLog) -> Non
         verdict.findings.append(Finding(log.path, problem))
 
 
-def _judge_epochs(verdict: Verdict, files: FileSystem, log: StoredLog, epochs: EpochCheck) -> None:
+def _judge_epochs(verdict: Verdict, log: StoredLog, epochs: EpochCheck) -> None:
     match epochs.conflicts:
         case [only]:  # the batch or the file may be wrong, so only a repair that admits a loss makes them agree
             verdict.findings.append(Finding(only.path, only.reason))
             verdict.corrections.append(only)
         case [first, _] if not epochs.has_falling_epoch:  # one wrong bit changes only one batch
             verdict.add_rebuildable(Finding(f"{log.path}/{LEADER_EPOCHS}", f"is wrong: {first.reason}"))
+
+
+def _judge_trim(verdict: Verdict, files: FileSystem, log: StoredLog, epochs: EpochCheck) -> None:
+    """A trim also shortens the leader epochs, so they should begin where the log does."""
+    trims, trim = f"{log_directory_of(log.path)}/{LOG_START_OFFSETS}", log.point.log_start_offset
+    offset = next((entry.start_offset for entry in read_epochs(files, log.path)), trim)
+    first_base = min(file_offsets(files.list(log.path), LOG_SUFFIX), default=trim)
     if epochs.has_unlisted_start:
-        trims = f"{log_directory_of(log.path)}/{LOG_START_OFFSETS}"
-        offset = read_epochs(files, log.path)[0].start_offset
         finding = Finding(trims, f"may have lost a trim of {log.partition} to offset {offset}; if so, repeat that trim")
         # A crash can undo a trim that was not yet acknowledged. But a clean shutdown always leaves the file.
         (verdict.doubts if log.has_crashed or files.exists(trims) else verdict.findings).append(finding)
+    elif trim > max(offset, first_base):  # a crash right after a trim can leave that too
+        advice = f"unless you asked for that trim, write {offset} in its place"
+        verdict.doubts.append(Finding(trims, f"may be wrong: it trims {log.partition} to offset {trim}; {advice}"))
 
 
 def _loses_batches(opened: FileSystem, found: PartitionFiles) -> bool:
