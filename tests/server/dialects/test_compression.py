@@ -161,6 +161,17 @@ async def test_compression_leaves_threads_for_the_flushes_of_other_clients(broke
 
 
 @on_broker()
+async def test_a_high_level_does_not_hold_up_the_batches_of_other_topics(broker, slow):
+    await broker.create("t", configs=ZSTD | {"compression.zstd.level": "19"})
+    await broker.create("other", configs={"compression.type": "lz4"})
+    for _ in range(MAX_THREADS):
+        send(await broker.connect(), {"t": {0: batch(LARGE)}})
+    await slow.begun(MAX_THREADS)
+    assert (await broker.produce("other", batch(b"small", codec=Codec.GZIP))).base_offset == 0
+    assert await values(broker) == []
+
+
+@on_broker()
 async def test_a_retry_that_arrives_meanwhile_is_stored_once(broker, slow):
     await broker.create("t", configs=ZSTD)
     peers, records = [await broker.connect(), await broker.connect()], batch(LARGE, producer=(7, 0, 0))
@@ -253,7 +264,7 @@ async def test_nothing_is_appended_once_the_broker_has_closed(broker, slow):
     await slow.begun()
     inner.close()
     slow.finish()
-    await until(lambda: not inner._compressors._running)
+    await until(lambda: not inner._quick_compressors._running)
     assert inner.partition("t", 0).offsets().log_end_offset == 0
 
 

@@ -9,7 +9,7 @@ from typing import Final, NoReturn, final
 from mypy_extensions import i64
 
 from ottla.common.config.log_config import LogConfig
-from ottla.common.records.compression import MAX_INFLATED_BYTES, Codec
+from ottla.common.records.compression import DEFAULT_LEVELS, MAX_INFLATED_BYTES, Codec
 from ottla.common.records.record import Record
 from ottla.errors import InvalidRecord, InvalidTimestamp, KafkaError, RecordValidationFailed
 from ottla.model import NO_TIMESTAMP_MS, TimestampType
@@ -71,6 +71,11 @@ class ProduceRules:
         self.after_max_ms = after_max_ms
         self.is_compacted = is_compacted
         self.max_inflated_bytes = max_inflated_bytes
+
+    @property
+    def has_default_level(self) -> bool:
+        """The default levels are quick. Some of the others take a hundred times as long."""
+        return self.codec is None or self.level is None or self.level == DEFAULT_LEVELS.get(self.codec)
 
     @classmethod
     def from_config(cls, config: LogConfig) -> ProduceRules:

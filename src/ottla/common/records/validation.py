@@ -138,7 +138,7 @@ def is_slow_to_validate(records: memoryview, rules: ProduceRules) -> bool:
     if rules.codec is None or len(records) < HEADER_BYTES:
         return False
     source = records[ATTRIBUTES_AT + 1] & CODEC_BITS
-    factor = _DEFAULT_LEVEL_FACTOR if rules.level == DEFAULT_LEVELS.get(rules.codec) else 1
+    factor = _DEFAULT_LEVEL_FACTOR if rules.has_default_level else 1
     return source != rules.codec and (source != _NONE or len(records) > factor * _QUICK_REBUILD_BYTES)
 
 

@@ -107,7 +107,9 @@ class Broker:
         self.health = Health() if health is None else health
         self._retries = TaskRetries(ProblemKind.METADATA, self.health, timers, clock, _log)
         self.offload = offload
-        self._compressors = WorkQueue(offload, awaited_as=None)
+        # With one queue, two batches at a high level would hold up all other topics' batches for seconds.
+        self._quick_compressors = WorkQueue(offload, awaited_as=None)
+        self._slow_compressors = WorkQueue(offload, awaited_as=None)
         self.time_slices = TimeSlices(timers, clock, stalls)
         self.heap = HeapTrimmer(timers, clock, offload)
         response_bytes = self.config.integer("ottla.queued.max.response.bytes")
@@ -386,7 +388,8 @@ class Broker:
                 compressed.resolve(outcome)
 
         validate = partial(validate_produced, records, partition.rules, self.clock.wall_ms())
-        self._compressors.submit(compressed, validate, resume)
+        compressors = self._quick_compressors if partition.rules.has_default_level else self._slow_compressors
+        compressors.submit(compressed, validate, resume)
         return (yield from compressed.wait())
 
     def append_in_steps(self, partition: Partition, records: memoryview) -> Steps[Ticket]:
