@@ -234,6 +234,9 @@ def test_running_out_of_descriptors_is_reported_and_ends_with_its_cause(tmp_path
             return text in get(port, "/readyz")[1]
 
         broker.wait_until(lambda: exhaust_until("file descriptors are in use"), "the limit")
+        # Connections leave some descriptors for files, so only a lower limit takes those away.
+        resource.prlimit(broker.process.pid, resource.RLIMIT_NOFILE, (3, OPEN_FILES))
         abort()
-        broker.wait_until(lambda: exhaust_until("Too many open files"), "a storage outage")
+        broker.wait_until(lambda: "Too many open files" in get(port, "/readyz")[1], "a storage outage")
         assert Samples(get(port, "/metrics")[1])("ottla_ready") == [0]
+        resource.prlimit(broker.process.pid, resource.RLIMIT_NOFILE, (OPEN_FILES, OPEN_FILES))

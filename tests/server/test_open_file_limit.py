@@ -79,6 +79,27 @@ def test_each_port_logs_one_line_and_serves_the_waiting_clients_afterwards(tmp_p
         assert not Path(health).exists()
 
 
+@on_linux
+@pytest.mark.slow
+def test_a_connected_client_can_still_create_and_use_a_topic(tmp_path):
+    """A new broker has to open files for that, and to import handlers and a codec."""
+
+    async def main(broker, port):
+        async with broker_at(broker.address) as client:
+            await client.request(ApiVersionsRequest(), 0)
+            set_limit([broker.process.pid], 128)
+            with ExitStack() as connections:
+                for _ in range(150):
+                    connections.enter_context(socket.create_connection(("127.0.0.1", port), timeout=60))
+                broker.wait_until(lambda: MESSAGE in broker.output, "the limit")
+                await client.create("t", configs={"compression.type": "lz4"})
+                await client.append("t", bytes(50_000))
+                assert await client.read_all("t") == [(0, bytes(50_000))]
+
+    with serving(command(tmp_path / "data")) as broker:
+        asyncio.run(main(broker, int(broker.address.rpartition(":")[2])))
+
+
 def test_a_loop_that_cannot_watch_a_listening_socket_still_accepts():
     class LikeWindows(asyncio.SelectorEventLoop):
         add_reader = asyncio.AbstractEventLoop.add_reader  # as the proactor's, it raises `NotImplementedError`

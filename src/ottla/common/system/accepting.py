@@ -4,14 +4,20 @@ An accept fails when the process has used up its file descriptors. The connectio
 the socket stays readable and the next accept fails too. asyncio's server logs a traceback for each attempt, a thousand
 in each iteration of its loop, which leaves no time for the connected clients. uvloop's server closes the waiting
 connections without a word. `Acceptor` logs one line, and leaves them waiting until a descriptor is free.
+
+It stops a little before the limit, because the clients that are connected need the last descriptors for their files.
 """
 
 import asyncio
+import errno
 import logging
 import math
+import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
+
+from ottla.common.system.system import has_free_descriptor
 
 ACCEPTS_PER_TURN: Final = 128
 PAUSE_SECONDS: Final = 0.1
@@ -65,12 +71,15 @@ class Acceptor:
 
     def _accept(self, listening: socket.socket) -> None:
         for _ in range(ACCEPTS_PER_TURN):
+            if not has_free_descriptor():
+                self._pause(listening, os.strerror(errno.EMFILE))
+                return
             try:
                 connection, _address = listening.accept()
             except BlockingIOError, ConnectionError:  # nobody is waiting, or the client has given up
                 return
             except OSError as error:
-                self._pause(listening, error)
+                self._pause(listening, error.strerror)
                 return
             # The task starts at once, so that a shutdown cannot cancel it before something owns the connection.
             task = asyncio.Task(self._hand_over(connection), loop=self._loop, eager_start=True)
@@ -84,7 +93,7 @@ class Acceptor:
         except OSError:  # the client has gone, or has failed its TLS handshake
             connection.close()
 
-    def _pause(self, listening: socket.socket, error: OSError) -> None:
+    def _pause(self, listening: socket.socket, reason: str | None) -> None:
         self._stop_watching()
         self._timer = self._loop.call_later(PAUSE_SECONDS, self._watch)
         now = self._loop.time()
@@ -94,6 +103,6 @@ class Acceptor:
                 "cannot accept connections at %s, so new clients wait: %s; if the file descriptors are used up, "
                 "raise their limit (LimitNOFILE)",
                 address if isinstance(address, str) else f"port {address[1]}",
-                error.strerror,
+                reason,
             )
         self._failed_at = now

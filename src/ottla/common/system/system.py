@@ -65,6 +65,8 @@ _FS_IOC_RESVSP: Final = 1 << 30 | _SPACE_RESV.size << 16 | ord("X") << 8 | 40
 _RETAINED_BYTES: Final = 8 * 1024 * 1024
 _WINDOWS_DESCRIPTORS: Final = 8192
 """The fixed limit of the C runtime. Sockets do not count."""
+_KEPT_DESCRIPTORS: Final = 64
+"""Connections leave this many free, because serving them takes segments, flushes and imports."""
 _DESCRIPTOR_CEILINGS: Final = (1 << 20, 10_240)
 """Linux's default `fs.nr_open`, and macOS's `OPEN_MAX`. Either applies even if the hard limit is unlimited."""
 
@@ -332,12 +334,17 @@ def descriptor_limit() -> int:
 
 
 def has_free_descriptor() -> bool:
-    """Return False if this process cannot open another file or accept another connection."""
+    """Return False if this process has no file descriptor left but those that it keeps for files.
+
+    The kernel always gives out the lowest free number. So a caller that asks first never gets one of the highest.
+    """
     try:
-        os.close(os.open(os.devnull, os.O_RDONLY))
+        lowest_free = os.open(os.devnull, os.O_RDONLY)
     except OSError as error:
         return error.errno not in (errno.EMFILE, errno.ENFILE)
-    return True
+    os.close(lowest_free)
+    limit = descriptor_limit()
+    return lowest_free < limit - min(_KEPT_DESCRIPTORS, limit // 8)
 
 
 def raise_descriptor_limit() -> int:

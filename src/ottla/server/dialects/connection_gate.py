@@ -170,7 +170,7 @@ class ConnectionGate:
 
     def arrive(self, connection: GatedConnection) -> None:
         """Admit, queue or refuse a new connection."""
-        for problem in check_descriptors():  # this connection took the last one, and the next will never arrive
+        for problem in check_descriptors():  # this connection took the last one, so the next has to wait
             self._warn(problem.message)
         slots = self._slots[connection.listener_name]
         if len(slots.waiting) >= self._max_waiting or not self._charge_quota(connection.host):
@@ -256,11 +256,12 @@ class ConnectionGate:
 
 
 def check_descriptors() -> list[Problem]:
-    """A check for `Health`. New connections wait in this state, and no file can be opened."""
+    """A check for `Health`. New connections wait in this state, and few files can still be opened."""
     if has_free_descriptor():
         return []
     message = (
-        f"all {descriptor_limit()} file descriptors are in use; raise the limit (LimitNOFILE) or set max.connections"
+        f"nearly all {descriptor_limit()} file descriptors are in use; raise the limit (LimitNOFILE) or set "
+        "max.connections"
     )
     return [Problem(ProblemKind.DESCRIPTORS, "process", message, is_outage=True)]
 
