@@ -36,7 +36,10 @@ class ListedRetention:
 def run(case: Case) -> tuple[list[bytes], list[int]]:
     retention = ListedRetention(case)
     result = filter_batches(
-        bytes.fromhex(case["hex"]), retention, now_ms=case["now"], delete_retention_ms=case["deleteRetentionMs"]
+        split_any(bytes.fromhex(case["hex"])),
+        retention,
+        now_ms=case["now"],
+        delete_retention_ms=case["deleteRetentionMs"],
     )
     return result, retention.visited
 
@@ -116,7 +119,9 @@ def test_a_large_batch_is_rebuilt_record_by_record_with_pauses():
     payload_bytes, pauses = len(RecordBatch(data).payload()), []
     tracemalloc.start()
     try:
-        result = filter_batches(data, AllButTheFirst(), now_ms=0, delete_retention_ms=0, pause=lambda: pauses.append(1))
+        result = filter_batches(
+            split_any(data), AllButTheFirst(), now_ms=0, delete_retention_ms=0, pause=lambda: pauses.append(1)
+        )
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

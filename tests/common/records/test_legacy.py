@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.common.records.batch import RecordBatch, next_batch_size
-from ottla.common.records.legacy import LegacyBatch, convert, split_any, valid_bytes
+from ottla.common.records.legacy import LegacyBatch, convert, split_any
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError
 from ottla.model import TimestampType
 from tests.common.records.golden import Case, cases, hex_or_none
@@ -80,7 +80,7 @@ def test_a_buffer_with_a_corrupt_end_is_walked_as_in_kafka() -> None:
         assert (error is None) == (kafka_error is None), (case["id"], case["note"])
         assert seen == [facts_of(batch) for batch in expected["batches"]], (case["id"], case["note"])
         if error is None:
-            assert valid_bytes(buffer) == expected["validBytes"], case["id"]
+            assert sum(batch.size_in_bytes for batch in split_any(buffer)) == expected["validBytes"], case["id"]
 
 
 def walk(buffer: bytes) -> tuple[list[tuple[object, ...]], str | None]:

@@ -9,7 +9,7 @@ Fully retained batches are copied unchanged. Partly retained messages of magic 0
 A small compressed batch can hold millions of records and headers, so records are decoded one at a time.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
 from typing import Final, Protocol
 
@@ -21,7 +21,7 @@ from ottla.common.records.batch import (
 )
 from ottla.common.records.builder import BatchBuilder, assemble
 from ottla.common.records.cursor import RecordCursor
-from ottla.common.records.legacy import LegacyBatch, split_any
+from ottla.common.records.legacy import LegacyBatch
 from ottla.common.records.record import Record
 from ottla.model import NO_TIMESTAMP_MS, TimestampType
 
@@ -53,15 +53,20 @@ class RetentionFilter(Protocol):
 
 
 def filter_batches(
-    data: bytes, retention: RetentionFilter, *, now_ms: int, delete_retention_ms: int, pause: Pause | None = None
+    batches: Iterable[RecordBatch | LegacyBatch],
+    retention: RetentionFilter,
+    *,
+    now_ms: int,
+    delete_retention_ms: int,
+    pause: Pause | None = None,
 ) -> list[bytes]:
-    """Return what `retention` retains of the batches in `data`, ignoring a truncated last one.
+    """Return what `retention` retains of the batches.
 
     Retained tombstones expire `delete_retention_ms` after `now_ms`. Raises `CorruptMessage` or `InvalidRecord`.
     """
     kept: list[bytes] = []
     horizon_ms = min(now_ms + delete_retention_ms, (1 << 63) - 1)
-    for batch in split_any(data):
+    for batch in batches:
         fate, is_marker_of_nothing = retention.check_batch(batch)
         if fate == BatchRetention.DELETE:
             continue

@@ -204,11 +204,6 @@ def split_any(buffer: bytes | bytearray | memoryview) -> Iterator[RecordBatch | 
         yield RecordBatch(piece) if piece[MAGIC_AT] == CURRENT_MAGIC else LegacyBatch(piece)
 
 
-def valid_bytes(buffer: bytes | bytearray | memoryview) -> int:
-    """Return the size of the complete batches at the start of `buffer`. Raises `CorruptMessage`."""
-    return sum(len(piece) for piece in _split(memoryview(buffer)))
-
-
 def convert(batches: Iterable[LegacyBatch], *, codec: Codec = Codec.NONE, level: int | None = None) -> bytes:
     """Convert ordered messages to a v2 batch, keeping offsets and timestamps. Raises `InvalidRecord` if empty."""
     builder: BatchBuilder | None = None

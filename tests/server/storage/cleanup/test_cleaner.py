@@ -852,6 +852,18 @@ def test_a_batch_that_is_larger_than_one_read_is_compacted(tmp_path: Path) -> No
     assert topic.records() == [(1, b"a", b"new"), (2, b"b", large), (4, b"c", b"new")]
 
 
+def test_a_pass_opens_a_segment_once_for_its_keys_and_once_to_rewrite_it(tmp_path: Path) -> None:
+    disk = FaultyDisk()
+    topic = Compacted(tmp_path, disk=lambda: disk, internal_segment_bytes=4 * READ_BYTES)
+    for _ in range(3):
+        topic.put((b"k", bytes(READ_BYTES)))
+    topic.roll()
+    disk.history.clear()
+    topic.advance(1)
+    assert disk.paths("open").count(f"{tmp_path}/t-0/{0:020d}.log") == 2
+    assert [offset for offset, _, _ in topic.records()] == [2]
+
+
 def test_a_segment_that_ends_within_a_batch_is_left_unchanged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     topic = Compacted(tmp_path)
     for value in range(3):

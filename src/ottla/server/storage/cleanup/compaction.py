@@ -11,12 +11,12 @@ from typing import Final, NamedTuple
 from ottla.common.config.log_config import LogConfig
 from ottla.common.records.batch import CURRENT_MAGIC, MAGIC_AT, RecordBatch
 from ottla.common.records.filter import filter_batches, outlines
-from ottla.common.records.legacy import LegacyBatch, split_any, valid_bytes
+from ottla.common.records.legacy import LegacyBatch, split_any
 from ottla.common.system.system import share_gil
 from ottla.errors import KafkaStorageError
 from ottla.server.storage.cleanup.compaction_filter import CleanedTransactions, CompactionFilter, last_records
 from ottla.server.storage.cleanup.offset_map import OffsetMap
-from ottla.server.storage.fs.file_cache import OpenFiles
+from ottla.server.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.server.storage.fs.file_names import CLEANED_SUFFIX, LOG_SUFFIX, OFFSET_INDEX_SUFFIX
 from ottla.server.storage.fs.files import FileSystem
 from ottla.server.storage.log.index import MAX_RELATIVE_OFFSET
@@ -86,7 +86,8 @@ class Compaction:
         "_filesystem",
         "_input",
         "_now_ms",
-        "_open_files",
+        "_open_input",
+        "_open_output",
         "_result",
         "_steps",
     )
@@ -96,7 +97,8 @@ class Compaction:
         self._input = work
         self._config = work.config
         self._now_ms = work.now_ms
-        self._open_files = OpenFiles(filesystem, limit=2)
+        self._open_input = OpenFiles(filesystem, limit=1)
+        self._open_output = OpenFiles(filesystem, limit=1)
         self._bytes_read = 0
         self._bytes_written = 0
         self._result: tuple[int, int] | None = None
@@ -114,8 +116,9 @@ class Compaction:
         return PassProgress(self._bytes_read + self._bytes_written, written, self._result)
 
     def release(self) -> None:
-        """Close an unfinished output segment, and free the offset map."""
-        self._open_files.close_idle()
+        """Close the input and an unfinished output segment, and free the offset map."""
+        self._open_input.close_idle()
+        self._open_output.close_idle()
         self._steps = iter(())
 
     def _run(self) -> Iterator[WrittenSegment | None]:
@@ -143,8 +146,8 @@ class Compaction:
         for source in self._input.sources:
             if source.next_offset <= start:
                 continue
-            for data in self._chunks(source):
-                for batch in split_any(data):
+            for batches in self._chunks(source):
+                for batch in batches:
                     if batch.last_offset >= start and not self._put_keys(offsets, batch, start, transactions):
                         return
                 yield None
@@ -205,8 +208,8 @@ class Compaction:
         for source in group:
             modified_ms = self._filesystem.modified_ms(source.path + LOG_SUFFIX)
             retention.keeps_legacy_tombstones = modified_ms > self._now_ms - self._config.delete_retention_ms
-            for data in self._chunks(source):
-                self._filter(data, new, retention)
+            for batches in self._chunks(source):
+                self._filter(batches, new, retention)
                 yield None
         self._finish(new)
         yield WrittenSegment([source.base_offset for source in group], group[-1].next_offset, new.size_bytes)
@@ -214,17 +217,17 @@ class Compaction:
     def _new_segment(self, base_offset: int) -> Segment:
         """Create an empty `.cleaned` segment, replacing leftovers of an earlier attempt."""
         config = self._config._replace(segment_index_bytes=_ANY_SIZE)  # this segment never rolls
-        new = Segment(self._filesystem, self._open_files, self._input.directory, base_offset, config, CLEANED_SUFFIX)
+        new = Segment(self._filesystem, self._open_output, self._input.directory, base_offset, config, CLEANED_SUFFIX)
         for path in new.paths():
             self._filesystem.remove(path + CLEANED_SUFFIX)
         new.reset()
         new.file.is_new = True
         return new
 
-    def _filter(self, data: bytes, new: Segment, retention: CompactionFilter) -> None:
+    def _filter(self, batches: list[RecordBatch | LegacyBatch], new: Segment, retention: CompactionFilter) -> None:
         config = self._config
         retained = filter_batches(
-            data, retention, now_ms=self._now_ms, delete_retention_ms=config.delete_retention_ms, pause=share_gil
+            batches, retention, now_ms=self._now_ms, delete_retention_ms=config.delete_retention_ms, pause=share_gil
         )
         if retained:
             new.file.get().append(b"".join(retained))
@@ -243,37 +246,31 @@ class Compaction:
         for path in new.paths()[1:]:
             if self._filesystem.exists(path + CLEANED_SUFFIX):
                 self._filesystem.sync_file(path + CLEANED_SUFFIX)
-        self._open_files.close_idle()
+        self._open_output.close_idle()
 
-    def _chunks(self, source: InputSegment) -> Iterator[bytes]:
-        """Yield a segment in validated chunks, each of which may end in a partial batch.
-
-        Raises `KafkaStorageError`.
-        """
+    def _chunks(self, source: InputSegment) -> Iterator[list[RecordBatch | LegacyBatch]]:
+        """Yield a segment's validated batches, about `READ_BYTES` at a time. Raises `KafkaStorageError`."""
+        # The file stays open between chunks, because a child process must ask the broker to open or close it.
+        file = SegmentFile(self._open_input, source.path + LOG_SUFFIX)
         position = 0
         while position < source.size_bytes:
-            data = self._read(source, READ_BYTES, position)
-            end = valid_bytes(data)
-            if not end:
+            left_bytes = source.size_bytes - position
+            data = file.get().pread(min(READ_BYTES, left_bytes), position)
+            batches = list(split_any(data))
+            if not batches:  # the next batch is larger than a chunk
                 size_bytes = int.from_bytes(data[_LENGTH_AT:LOG_OVERHEAD_BYTES], "big") + LOG_OVERHEAD_BYTES
-                data = self._read(source, size_bytes, position)
-                end = valid_bytes(data)
-            if not end:
-                raise KafkaStorageError(f"{source.path}{LOG_SUFFIX} is corrupt at position {position}")
-            self._check(data, source, position)
-            position += end
-            self._bytes_read += end
-            yield data
+                batches = list(split_any(file.get().pread(min(size_bytes, left_bytes), position)))
+            if not batches:
+                raise KafkaStorageError(f"{file.path} is corrupt at position {position}")
+            self._check(batches, source, position)
+            chunk_bytes = sum(batch.size_in_bytes for batch in batches)
+            position += chunk_bytes
+            self._bytes_read += chunk_bytes
+            yield batches
+        file.retire()
 
-    def _read(self, source: InputSegment, size_bytes: int, position: int) -> bytes:
-        file = self._filesystem.open(source.path + LOG_SUFFIX)
-        try:
-            return file.pread(min(size_bytes, source.size_bytes - position), position)
-        finally:
-            file.close()
-
-    def _check(self, data: bytes, source: InputSegment, position: int) -> None:
-        for batch in split_any(data):
+    def _check(self, batches: list[RecordBatch | LegacyBatch], source: InputSegment, position: int) -> None:
+        for batch in batches:
             is_in_range = source.base_offset <= batch.last_offset < source.next_offset
             if not is_in_range or not batch.is_crc_valid():
                 raise KafkaStorageError(
