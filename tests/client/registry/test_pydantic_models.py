@@ -8,7 +8,7 @@ import math
 import pickle
 import subprocess
 import sys
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any, Literal, TypedDict
@@ -332,10 +332,19 @@ def test_a_models_times_must_fit_the_formats_of_a_registered_schema(registry):
     encode = encoding(registry, Visit, version="latest")
     visit = Visit(times=["2026-05-14T12:00Z"], note="the caller's text")
     assert encode(visit)[5:] == visit.model_dump_json().encode()
-    with pytest.raises(InvalidValue, match=r"times\[0\]: .* lacks the format 'date-time'"):
-        encode({"times": ["2026-05-14T12:00"]})
     with pytest.raises(InvalidValue, match=r"day: .* lacks the format 'date'"):
         encode(Visit(day="2026-05-14T12:00Z"))
+
+
+class Shop(BaseModel):
+    opens: time
+    local_times: list[datetime]
+
+
+def test_a_model_writes_times_without_a_zone_to_its_own_registered_schema(registry):
+    shop = Shop(opens="09:00", local_times=["2026-05-14T12:00"])
+    with_own_schema = encoding(registry, Shop)(shop)
+    assert encoding(registry, Shop, version="latest")(shop) == with_own_schema
 
 
 class Careless(BaseModel):
