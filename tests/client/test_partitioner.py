@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from ottla.client import ProducerSettings
-from ottla.client.partitioner import StickyChoice, choose_partition, partition_for_key
+from ottla.client.partitioner import Partitioner, StickyChoice, choose_partition, partition_for_key
 from ottla.common.records.batch import RecordBatch
 from tests.client.scripted import TOPIC, ScriptedCluster
 from tests.client.scripted_producer import a_producer
@@ -83,3 +83,13 @@ def test_each_partitioner_spreads_only_the_keys_that_librdkafka_spreads(name, sp
 def test_an_unknown_partitioner_is_refused():
     with pytest.raises(ValueError, match="expected one of murmur2_random"):
         ProducerSettings(partitioner="crc32")
+
+
+def test_a_custom_partitioner_may_inherit_from_the_protocol() -> None:
+    """The compiled build refuses this for a native class."""
+
+    class Last(Partitioner):
+        def __call__(self, topic, key, value, partition_count):
+            return partition_count - 1
+
+    assert Last()("t", None, None, 3) == 2

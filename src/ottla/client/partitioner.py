@@ -11,11 +11,14 @@ from itertools import accumulate
 from typing import Final, Protocol
 from zlib import crc32
 
+from mypy_extensions import mypyc_attr
+
 from ottla.common.records.hashing import partition_for_key
 
 __all__ = ["Partitioner", "StickyChoice", "choose_partition", "partition_for_key"]
 
 
+@mypyc_attr(native_class=False)  # applications may inherit from it
 class Partitioner(Protocol):
     """A custom partitioner, called for each record without an explicit partition.
 
