@@ -247,3 +247,70 @@ def test_a_transaction_has_all_values_or_none(ottla_broker):
 
     asyncio.run(main())
     assert [record.value for record in ottla_broker.wait_for_records("t", 20_000)] == [b"whole"] * 20_000
+
+
+def test_a_commit_that_waits_for_the_values_fails_if_the_source_raises(ottla_broker):
+    def source():
+        yield b"half"
+        raise ValueError
+
+    async def main():
+        async with Producer(ottla_broker.address, settings=TRANSACTIONAL) as producer:
+            await producer.begin_transaction()
+            calls = producer.send_many("t", source()), producer.commit_transaction()
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+    _, refusal = asyncio.run(main())
+    assert isinstance(refusal, TransactionAbortable)
+    assert isinstance(refusal.__cause__, ValueError)
+
+
+def test_an_async_source_may_begin_and_end_transactions(ottla_broker):
+    async def main():
+        async with Producer(ottla_broker.address, settings=TRANSACTIONAL) as producer:
+
+            async def source():
+                for value in (b"a", b"b"):
+                    await producer.begin_transaction()
+                    yield value
+                    await producer.commit_transaction()
+
+            return await producer.send_many("t", source())
+
+    assert asyncio.run(main()) == 2
+    assert [record.value for record in ottla_broker.wait_for_records("t", 2)] == [b"a", b"b"]
+
+
+@pytest.mark.parametrize("error", [SystemExit, KeyboardInterrupt])
+def test_a_close_delivers_what_a_blocking_source_gave_before_it_exited(ottla_broker, error):
+    def source():
+        yield from (b"a", b"b")
+        raise error
+
+    with pytest.raises(error), sync.Producer(ottla_broker.address) as producer:
+        producer.send_many("t", source())
+    assert values_of(ottla_broker) == [b"a", b"b"]
+
+
+def test_a_flush_in_a_blocking_source_waits_for_its_earlier_values(ottla_broker):
+    with sync.Producer(ottla_broker.address, settings=ProducerSettings(buffer_memory=5000)) as producer:
+
+        def source():
+            for count in (100, 200):
+                yield from [bytes(500)] * 100
+                producer.flush()
+                assert producer.delivered_count == count
+
+        assert producer.send_many("t", source()) == 200
+
+
+def test_a_blocking_call_that_is_refused_on_the_event_loop_reads_nothing(ottla_broker):
+    source = iter([b"a"])
+    with sync.Producer(ottla_broker.address) as producer:
+
+        async def misuse(_):
+            producer.send_many("t", source)
+
+        with pytest.raises(RuntimeError, match="would deadlock"):
+            producer.call(misuse)
+    assert list(source) == [b"a"]

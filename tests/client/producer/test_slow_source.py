@@ -115,3 +115,13 @@ async def test_a_record_does_not_overtake_one_that_waits_for_a_turn(script):
                 return (await producer.send("t", b"row")).offset
 
             assert await asyncio.gather(*map(send, range(100))) == list(range(1, 101))
+
+
+@staged
+async def test_send_many_stores_a_slow_first_value_before_it_reads_the_second(script):
+    await script.fill("t", 0)
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        await producer.send("t", b"first")
+        seen = []
+        await producer.send_many("t", rows(script, 5, 3, lambda: seen.append(producer.delivered_count)))
+    assert seen == [1, 2, 3]

@@ -3,6 +3,9 @@
 The calling thread reads and serializes the values, and adds them to a list. A task on the loop empties that list into
 batches, so a slow source's records are sent as they come. After each megabyte, the thread waits for that task, which
 limits the memory.
+
+A flush, a commit and a close wait for that task too. So they include each value that was read before them, even if the
+source itself calls them, or has ended the call with `sys.exit`.
 """
 
 import asyncio
@@ -17,7 +20,11 @@ from ottla.client.runtime.loop_thread import LoopThread
 
 
 class Feed:
-    """One call. `complete` runs on the calling thread, and gives each record its partition and its transaction."""
+    """One call of `send_many`.
+
+    `complete` is called with each record on the calling thread, and sets the record's partition and transaction. It is
+    None if the producer has neither a partitioner nor transactions.
+    """
 
     def __init__(
         self,
@@ -32,8 +39,8 @@ class Feed:
         self._complete = complete
         self._own = OwnRecords()
         self._run = OutputRun(producer.router, self._own, [])
-        self._lock = asyncio.Lock()
-        self._is_interrupted = False
+        self._task: asyncio.Task[None] | None = None
+        """The latest task that empties the list. There is only one at a time, which keeps the records in order."""
         self._transaction = 0
         """The transaction of all records in the list."""
 
@@ -41,6 +48,7 @@ class Feed:
 
     def send_all(self, values: Iterator[Any], key: Callable[[Any], Any] | None) -> int:
         """Send the values, wait for their results, and return their number."""
+        self._loop.check_usable()
         source = ValueRun(self._producer.router, self._own, self._topic, values, key)
         complete = None if self._complete is None else self._complete_in_order
         try:
@@ -55,7 +63,7 @@ class Feed:
         return self._run.count
 
     def _complete_in_order(self, record: OutgoingRecord) -> None:
-        """If the source has begun another transaction, the records of the earlier one must leave the list first."""
+        """Call `complete`. If the source has begun another transaction, first empty the list of the earlier records."""
         assert self._complete is not None
         self._complete(record)
         if record.transaction != self._transaction:
@@ -68,21 +76,25 @@ class Feed:
     # ---- on the loop
 
     async def _drain(self) -> None:
-        """Empty the list. A commit waits for this, so it includes each value that was read before it."""
-        async with self._lock:
+        """Wait until the list is empty. If Ctrl-C cancels this wait, it also cancels the task."""
+        if self._task is not None and self._task.cancelling():
+            return  # the task may have dropped a record, so the later ones must not follow
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._append_all(), eager_start=True)
+            self._producer.add_feed(self._task, self._run)
+        await self._task
+
+    async def _append_all(self) -> None:
+        while True:
             self._run.is_scheduled = False
-            if not self._run.has_records or self._own.error is not None or self._is_interrupted:
+            if not self._run.waiting_count or self._own.error is not None:
                 return
-            transaction = self._transaction
             try:
                 with self._producer._sending():
                     await self._producer.catch_up(self._topic)
-                    await self._producer._append_run(self._run, transaction)
+                    await self._producer._append_run(self._run, self._transaction)
             except Exception as error:
                 self._own.fail(error)
-            except asyncio.CancelledError:  # Ctrl-C may have dropped a record, so the later ones must not follow
-                self._is_interrupted = True
-                raise
 
     async def _finish(self) -> None:
         await self._drain()

@@ -45,7 +45,8 @@ from ottla.client.producer.results import RecordMetadata, Written
 from ottla.client.producer.router import OutgoingRecord, RecordRouter, TopicQueues
 from ottla.client.producer.runs import ColumnRun, Run, ValueRun
 from ottla.client.producer.sender import Sender, SenderSettings
-from ottla.client.producer.serializing import RecordSerializers
+from ottla.client.producer.serializing import ANY_VALUE, RecordSerializers
+from ottla.client.producer.turns import NOT_READ
 from ottla.client.runtime.at_exit import OpenProducer, exit_flush
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
@@ -465,23 +466,29 @@ class Producer(Generic[SentKeyT, SentValueT]):
             Exception: `values`, `key` or a serializer has raised it. The earlier records are still delivered.
         """
         topic = check_bulk_arguments(topic, values, key)
+        self._cluster.check_loop()
         own = OwnRecords()
         run = ValueRun(self._router, own, topic, iter(()) if isinstance(values, AsyncIterable) else iter(values), key)
         try:
-            with self._sending() as transaction:
-                # Any value may need the serializers, so the topic's name and `key` stand in for the data.
-                if not self._router.serializers.is_ready(topic, key, topic):
-                    await prepare_in_order(self._router.serializers, topic, key, topic)
-                await self._append_run(run, transaction)
             if isinstance(values, AsyncIterable):
+                await self._prepare_for_many(topic, key)
                 await self._append_as_they_come(run, own, values)
-            if run.error is not None:
-                raise run.error
+            else:
+                with self._sending() as transaction:
+                    await self._prepare_for_many(topic, key)
+                    await self._append_run(run, transaction)
+                    if run.error is not None:
+                        raise run.error  # inside the block, so that a commit that waits for all the values fails
         except Exception:
             await self._wait_for(own)
             raise
         await self._wait_for(own)
         return run.count
+
+    async def _prepare_for_many(self, topic: str, key: object) -> None:
+        """Prepare the serializer for values, and also the one for keys if there is a `key` function."""
+        if not self._router.serializers.is_ready(topic, key, ANY_VALUE):
+            await prepare_in_order(self._router.serializers, topic, key, ANY_VALUE)
 
     async def _append_as_they_come(self, run: ValueRun, own: OwnRecords, values: AsyncIterable[Any]) -> None:
         """Each value is a send of its own, so that the source may commit a transaction between two of them."""
@@ -500,7 +507,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
         own.raise_error()
 
     def _sending(self) -> AbstractContextManager[int]:
-        """Return the block in which a call adds records. It gives the number of the open transaction, or 0."""
+        """Return the context manager around adding records. Its value is the number of the open transaction, or 0."""
         self._cluster.check_loop()
         return _WITHOUT_TRANSACTION if self._transactions is None else transactions.Sending(self._transactions)
 
@@ -512,6 +519,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
     async def _append_run(self, run: Run, transaction: int) -> None:
         """Put all records of a run into batches. An error concerns the record at the index `run.count`."""
         while True:
+            if self._router.turns.is_due(NOT_READ):  # this also begins a hold, so that a slow first value is noticed
+                await self._let_sender_run()
             if self._transactions is not None:
                 self._transactions.check_writable(transaction)
             if (record := run.append_some()) is not None:
@@ -519,8 +528,6 @@ class Producer(Generic[SentKeyT, SentValueT]):
                 run.note_appended((await self._place_blocking(record))._batch)
             elif run.is_done:
                 return
-            else:
-                await self._let_sender_run()
 
     def _place_now(self, record: OutgoingRecord, transaction: int) -> Delivery | None:
         if self._transactions is not None:

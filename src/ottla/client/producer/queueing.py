@@ -21,6 +21,7 @@ from ottla.client.producer.inbox import Inbox, size_of
 from ottla.client.producer.producer import Producer
 from ottla.client.producer.results import RecordMetadata
 from ottla.client.producer.router import OutgoingRecord
+from ottla.client.producer.runs import OutputRun
 from ottla.client.runtime.logs import client_logger
 from ottla.errors import InvalidTopicException, KafkaError, UnknownServerError
 
@@ -43,6 +44,8 @@ class QueueingProducer(Producer):
         self.transactions = self._transactions
         self._backlogs: dict[str, Backlog] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._feeds: dict[asyncio.Task[None], OutputRun] = {}
+        """The tasks that are appending what blocking `send_many` calls have read, each with its records."""
         self._requests: deque[tuple[OutgoingRecord, Callable[[Delivery], object]]] = deque()
         self._watchers: dict[OutgoingRecord, list[Callable[[Delivery], object]]] = {}
         self._at_exit.flush = self._flush_at_exit
@@ -90,6 +93,18 @@ class QueueingProducer(Producer):
         for record in [backlog[-1][0] for name, backlog in self._backlogs.items() if topic in (None, name)]:
             await self.delivery_of(record)
 
+    def add_feed(self, task: asyncio.Task[None], run: OutputRun) -> None:
+        """Make `flush` and `close` wait for a task that appends the records of `run`."""
+        self._feeds[task] = run
+        task.add_done_callback(self._feeds.pop)
+
+    async def _catch_up_with_all(self) -> None:
+        """Wait until the records that `enqueue` and `send_many` have accepted so far are in batches or have failed."""
+        feeds = list(self._feeds)
+        await self.catch_up()
+        if feeds:
+            await asyncio.wait(feeds)
+
     # ---- calls that follow enqueued records
 
     async def send_in_order(self, record: OutgoingRecord) -> RecordMetadata:
@@ -101,7 +116,7 @@ class QueueingProducer(Producer):
 
     async def flush(self) -> None:
         self.send_buffered()
-        await self.catch_up()
+        await self._catch_up_with_all()
         await super().flush()
 
     def send_buffered(self) -> None:
@@ -121,7 +136,7 @@ class QueueingProducer(Producer):
         self._drain()
         if self._transactions is None:
             self.send_buffered()  # the lookup of one topic must not delay the records of others
-            await self.catch_up()
+            await self._catch_up_with_all()
         await super()._deliver_or_abort()
 
     async def abandon(self) -> None:
@@ -152,7 +167,9 @@ class QueueingProducer(Producer):
         return super()._delaying_error() or next(lookup_errors, None)
 
     def _pending_count(self) -> int:
-        return super()._pending_count() + len(self.inbox.records) + sum(map(len, self._backlogs.values()))
+        enqueued_count = len(self.inbox.records) + sum(map(len, self._backlogs.values()))
+        read_count = sum(run.waiting_count for run in list(self._feeds.values()))
+        return super()._pending_count() + enqueued_count + read_count
 
     # ---- from the inbox to a batch
 

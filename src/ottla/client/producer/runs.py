@@ -14,7 +14,7 @@ from ottla.client.producer.router import OutgoingRecord, RecordRouter, TopicQueu
 from ottla.common.records.record import Headers
 
 RECORDS_PER_CHECK: Final = 64
-"""Records that are ready take no time to read, so only every so many are checked for a turn of the event loop."""
+"""How many serialized records a run appends before it asks again whether the event loop needs a turn."""
 READ_AHEAD_BYTES: Final = 1 << 20
 """How far a blocking `send_many` reads ahead of the producer's buffer."""
 OUTPUT_BYTES: Final = 64
@@ -47,7 +47,10 @@ class Run:
         raise NotImplementedError
 
     def append_some(self) -> OutgoingRecord | None:
-        """Append records until the end, or until the event loop needs a turn. Return a record that has to wait."""
+        """Append records until the end, or until the event loop needs a turn, and return None.
+
+        If a record needs metadata or buffer space, return it instead. The caller appends it and calls `note_appended`.
+        """
         router, unchecked_count = self._router, 0
         queues: TopicQueues | None = None
         topic = ""
@@ -118,14 +121,20 @@ class OutputRun(Run):
     def __init__(self, router: RecordRouter, own: OwnRecords | None, outputs: list[Output]) -> None:
         super().__init__(router, own)
         self.is_scheduled = False
-        """Whether the loop is going to look for further records. It clears this before it looks."""
+        """Whether the loop is going to look for further records.
+
+        The loop clears this before it looks, so that it cannot miss a record that is added just afterwards.
+        """
         self._added = outputs
         self._taken: list[Output] = []
         self._position = 0
+        self._taken_count = 0
+        """How many records have left `_added` so far."""
 
     @property
-    def has_records(self) -> bool:
-        return self._position < len(self._taken) or len(self._added) > 0
+    def waiting_count(self) -> int:
+        """The number of records that are not in a batch yet."""
+        return self._taken_count + len(self._added) - self.count
 
     def take(self) -> OutgoingRecord | None:
         if self._position == len(self._taken):
@@ -133,6 +142,7 @@ class OutputRun(Run):
             count = len(self._taken)
             if not count:
                 return None
+            self._taken_count += count
             del self._added[:count]  # the other thread may have added more
         self._position += 1
         return self._taken[self._position - 1].to_send()

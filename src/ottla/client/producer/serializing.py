@@ -1,9 +1,12 @@
 """Turns keys and values into bytes, on any thread. `preparing.py` does the I/O that some serializers need first."""
 
 from collections.abc import Callable
-from typing import Any, final
+from typing import Any, Final, final
 
 from ottla.client.serializers import PreparedSerializer, as_bytes
+
+ANY_VALUE: Final = object()
+"""Stands for the values of a `send_many` when it prepares its serializers, before it has read any."""
 
 
 @final
@@ -23,7 +26,7 @@ class FieldSerializer:
         return preparer is None or self._resets.get(topic) == preparer._count_resets()
 
     def keep(self, topic: str, function: Callable[[Any], object], resets: int) -> None:
-        """Store the result of a `prepare` that began after so many resets of a test broker."""
+        """Store the result of `prepare`. `resets` is what `_count_resets` returned before that call began."""
         if self._resets.get(topic) != resets:
             self._functions[topic] = function
             self._resets[topic] = resets

@@ -96,7 +96,7 @@ _WRITABLE: Final = (TransactionPhase.OPEN, TransactionPhase.FLUSHING)
 
 
 class Sending:
-    """A block that adds records to the open transaction, and gives its number. The commit waits for the block."""
+    """Surrounds code that adds records to the open transaction. The commit waits until the `with` block has ended."""
 
     __slots__ = ("_number", "_transactions")
 

@@ -4,9 +4,9 @@
 the first record until the event loop runs again is a *hold*. Once a hold has lasted `TURN_SECONDS` or has filled
 `TURN_BATCHES` batches, the next record first gives the event loop a turn. Those batches then share their requests.
 
-Reading the loop's clock for each record would cost a fifth of `enqueue`. But the record's timestamp has just been read
-from the wall clock, and that can show that hardly any time has passed. A wall clock that has not moved at all shows
-nothing, because a test may have frozen it.
+Reading the loop's clock for each record would cost a fifth of `enqueue`. But the wall clock has just been read for the
+record's timestamp. So while the wall clock advances, the loop's clock is read only once in a millisecond. If the wall
+clock has not advanced since the previous record, a test may have frozen it, and the loop's clock is read after all.
 """
 
 from typing import Final, final
@@ -36,7 +36,10 @@ class Turns:
         self._check_at_ns = NOT_READ
 
     def is_due(self, wall_ns: int) -> bool:
-        """Return whether the event loop needs a turn. Call this before an append, because it closes old batches."""
+        """Return whether the event loop needs a turn. `wall_ns` is the wall clock's time, or `NOT_READ`.
+
+        This also begins a hold and closes old batches, so call it before an append.
+        """
         earlier_ns = self._latest_ns
         self._latest_ns = wall_ns
         if not earlier_ns < wall_ns < self._check_at_ns:

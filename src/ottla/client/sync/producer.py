@@ -23,6 +23,7 @@ from ottla.client.producer.producer import ProducerSettings, check_bulk_argument
 from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.results import RecordMetadata, Written
 from ottla.client.producer.router import OutgoingRecord
+from ottla.client.producer.serializing import ANY_VALUE
 from ottla.client.runtime.at_exit import exit_flush
 from ottla.client.runtime.loop_thread import shared_loop
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
@@ -216,7 +217,7 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
     ) -> int:
         """Send a record for each value, and wait until all are stored. See `ottla.client.Producer.send_many`."""
         topic = check_bulk_arguments(topic, values, key)
-        self._prepare(topic, key, topic)  # any value may need the serializers, so these two stand in for the data
+        self._prepare(topic, key, ANY_VALUE)
         feed = Feed(self._loop, self._target, topic, None if self._is_simple else self._complete)
         return feed.send_all(iter(values), key)
 
