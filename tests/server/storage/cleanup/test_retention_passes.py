@@ -7,6 +7,8 @@ import pytest
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.common.config.size_cap import POLICY_SETTING, SINGLE_CAP
+from ottla.common.system.pacer import PAUSE_FACTOR
+from ottla.server.storage.cleanup import retention
 from ottla.testing.clock import START_WALL_MS
 from tests.server.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, trim
 
@@ -66,6 +68,24 @@ def test_a_pass_does_not_open_a_log_that_has_nothing_to_delete(logs):
     harness = logs(HOURLY, START_WALL_MS, START_WALL_MS, restart=True)
     harness.advance(PASS_SECONDS)
     assert TP not in harness.manager.loader.opened
+
+
+def test_a_pass_pauses_after_a_long_scan_and_then_continues(logs, tmp_path, monkeypatch):
+    harness = logs(HOURLY, START_WALL_MS - 2 * HOUR_MS, START_WALL_MS)
+    scan_seconds, scan_all, pauses = 0.01, retention.scan_all, []
+
+    def scan_slowly(*arguments):
+        harness.clock.advance(scan_seconds)
+        scan_all(*arguments)
+
+    monkeypatch.setattr(retention, "scan_all", scan_slowly)
+    monkeypatch.setattr(harness.offload, "call_later", lambda *pause: pauses.append(pause))
+    harness.advance(PASS_SECONDS)
+    ((seconds, resume),) = pauses
+    assert seconds == pytest.approx(PAUSE_FACTOR * scan_seconds)
+    resume()
+    harness.offload.run_all()
+    assert bases(tmp_path) == [1]
 
 
 @pytest.mark.parametrize("restart", [False, True], ids=["opened", "unopened"])

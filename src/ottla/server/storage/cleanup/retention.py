@@ -306,14 +306,15 @@ class RetentionManager:
         scans: list[Scan] = []
         self._background.submit(
             partial(scan_all, self._context.filesystem, batch, scans, self._context.clock.wall_ms()),
-            partial(self._apply_all, scans),
+            partial(self._on_scanned, scans, self._context.clock.monotonic()),
         )
 
-    def _apply_all(self, scans: Sequence[Scan], error: BaseException | None) -> None:
+    def _on_scanned(self, scans: Sequence[Scan], started_at: float, error: BaseException | None) -> None:
+        """Pause as after a step on the loop, because a scan takes the GIL from the loop after every system call."""
         if error is not None:
             self._note_failure(f"retention pass failed: {error}")
         self._background.begin()
-        self._apply_next(deque(scans))
+        self._context.continue_paced("retention", partial(self._apply_next, deque(scans)), started_at)
 
     def _apply_next(self, scans: deque[Scan]) -> None:
         """Apply the scans, with pauses while their logs are being opened."""
