@@ -283,9 +283,14 @@ class AgedBroker(ExitStack):
         call(self.connection, "DELETE_TOPICS", 4, topic_names=["orders"], timeout_ms=TIMEOUT_S * 1000)
         yield self._wait_for_tombstones()
 
+    def expire_history(self) -> None:
+        """Return when retention begins to delete `history`. A pass over all logs can outlast the bystander."""
+        oldest = min(self._data.glob("history-0/*.log"))
+        self._configure("history", "retention.ms", "86400000")
+        self._wait("retention to begin", lambda: not oldest.exists())
+
     def retention(self) -> Iterator[float]:
         directory = self._data / "history-0"
-        self._configure("history", "retention.ms", "86400000")
         yield time.monotonic()
         yield self._wait("retention", lambda: len(os.listdir(directory)) < 20)
 
@@ -356,6 +361,8 @@ def measure_job(
         restarts.put(column, "After kill -9, to the first record, s", time.monotonic() - broker.started_at)
     if job.settings:
         broker.wait_for_shards()
+    if name == "retention":
+        broker.expire_history()
     with bystander.producing(broker.address) as samples:
         began_at, ended_at = getattr(broker, name)()
     if name == "scrubbing":  # it has no end
