@@ -32,7 +32,7 @@ def format_report(host: BrokerHost, faults: Iterable[Fault]) -> str:
         state["Stopped nodes"] = [str(node_id) for node_id in sorted(host.topology.stopped)]
     lines = list(_format_sections({"Disturbances": host.disturbances.describe()})) if host.disturbances.armed else []
     if host.clock.offset_seconds:
-        lines.append(f"Clock: advanced by {host.clock.offset_seconds:g} s")
+        lines.append(f"Clock: advanced by {host.clock.offset_seconds:.12g} s")
     lines += _format_sections(state)
     lines += _describe_errors(host.error_log) or ["Last error responses: none"]
     if warnings := list(host.warning_log.lines):
