@@ -90,7 +90,6 @@ COMPILED: Final = (
     "client/consumer/fetcher.py",
     "client/consumer/subscription.py",
     "client/network/connection.py",
-    "client/partitioner.py",
     "client/producer/accumulator.py",
     "client/producer/batching.py",
     "client/producer/completion.py",

@@ -89,7 +89,7 @@ def own(modules):
     [
         (command("topics list"), 115, {PRODUCER, CONSUMER, "ottla.client.admin.groups", "ottla.toolkit.manage.rules"}),
         (command("groups describe g"), 160, {PRODUCER, "ottla.toolkit.manage.impact", SHARE_GROUP_MESSAGES}),
-        (command("produce t"), 155, {CONSUMER, "ottla.client.group", "ottla.toolkit.manage.rules", CSV_INPUT}),
+        (command("produce t"), 160, {CONSUMER, "ottla.client.group", "ottla.toolkit.manage.rules", CSV_INPUT}),
         (command("consume t --count 1"), 185, {PRODUCER, WORKER, "ottla.client.admin"}),
         (SEND_ONE_RECORD, 115, {CONSUMER, "click", "decimal", "ottla.client.admin", "ottla.client.group"}),
     ],

@@ -14,11 +14,11 @@ logs.HANDLER_SECONDS = 0.01
 producer = sync.Producer(sys.argv[1])
 sent = threading.Semaphore(0)
 
-def warn_and_send(self, topic, value, *rest, send=QueueingProducer.send_in_order):
+def warn_and_send(self, record, send=QueueingProducer.send_in_order):
     async def on_the_loop():
-        if value == "application":
+        if record.value == b"application":
             logs.client_logger("ottla.client.producer").warning("slow")
-        return await send(self, topic, value, *rest)
+        return await send(self, record)
     return on_the_loop()
 
 QueueingProducer.send_in_order = warn_and_send

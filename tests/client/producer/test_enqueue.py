@@ -12,9 +12,12 @@ import pytest
 
 from ottla.client import ClusterSettings, Delivery, ProducerSettings, sync
 from ottla.client.errors import BufferFull, ClientClosed, DeliveryExpired, TransactionAborted
+from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.runtime import loop_thread
 from ottla.client.serializers import serialize_json
+from ottla.common.records.builder import BatchBuilder
 from ottla.errors import InvalidTopicException, MessageTooLarge, UnknownTopicOrPartition
+from ottla.model import TopicPartition
 from tests.support.polling import wait_until
 
 NO_CREATION = ClusterSettings(allow_auto_create_topics=False)
@@ -344,11 +347,15 @@ def test_a_thread_in_the_master_of_uwsgi_causes_a_warning(monkeypatch, caplog, i
 
 
 def test_a_delivery_is_not_done_if_the_loop_splits_its_batch_during_the_check():
-    pending = SimpleNamespace(parts=(), count=1, done=SimpleNamespace(done=lambda: False))
+    def batch_with(is_done):
+        loop = SimpleNamespace(create_future=lambda: SimpleNamespace(done=is_done))
+        made = ProducerBatch(PartitionQueue(TopicPartition("t", 0)), BatchBuilder(), 0, 0.0, loop)
+        made.count = 1
+        return made
 
     def split():
-        batch.parts = (pending, pending)
+        batch.parts = (batch_with(lambda: False), batch_with(lambda: False))
         return True
 
-    batch = SimpleNamespace(parts=(), done=SimpleNamespace(done=split))
+    batch = batch_with(split)
     assert not Delivery(batch, 0, 0).is_done

@@ -114,7 +114,7 @@ async def test_a_record_does_not_overtake_one_that_waits_for_a_turn(script):
                 traveller.shift(0.0003)  # so only some of the records read the loop's clock
                 return (await producer.send("t", b"row")).offset
 
-            assert await asyncio.gather(*map(send, range(100))) == list(range(1, 101))
+            assert await asyncio.gather(*map(send, range(300))) == list(range(1, 301))
 
 
 @staged
@@ -125,3 +125,14 @@ async def test_send_many_stores_a_slow_first_value_before_it_reads_the_second(sc
         seen = []
         await producer.send_many("t", rows(script, 5, 3, lambda: seen.append(producer.delivered_count)))
     assert seen == [1, 2, 3]
+
+
+@staged
+async def test_a_quick_source_fills_batches_beyond_their_linger_time(script):
+    await script.fill("t", 0, partitions=40)
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        await producer.send("t", b"first")
+        deliveries = []
+        for number, row in enumerate(rows(script, 0.0002, 2000)):
+            deliveries.append(await producer.enqueue("t", row, partition=number % 40))
+    assert len({delivery._batch for delivery in deliveries}) < 500

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import max_record_bytes
-from ottla.client.producer.router import OutgoingRecord, RecordRouter
+from ottla.client.producer.router import OutgoingRecord, RecordRouter, TopicQueues
 from ottla.common.system.system import mark_process
 from ottla.errors import KafkaError
 
@@ -91,10 +91,14 @@ class Inbox:
         taken = self.records.copy()
         del self.records[: len(taken)]  # threads may have appended more
         self._router.close_old_batches()
+        topic = ""
+        queues: TopicQueues | None = None
         for record in taken:
-            if record.transaction == transaction and record.topic not in blocked:
+            if record.topic is not topic:
+                topic, queues = record.topic, self._router.queues_of(record.topic)
+            if record.transaction == transaction and queues is not None and not (blocked and topic in blocked):
                 try:
-                    batch = self._router.append(record)
+                    batch = self._router.append_to(queues, record)
                 except KafkaError:
                     batch = None  # `divert` meets the error again, and reports it
                 if batch is not None:

@@ -40,13 +40,12 @@ from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.failures import Failures, first_unreported
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.own_records import OwnRecords
-from ottla.client.producer.preparing import prepare_in_order
 from ottla.client.producer.results import RecordMetadata, Written
 from ottla.client.producer.router import OutgoingRecord, RecordRouter, TopicQueues
 from ottla.client.producer.runs import ColumnRun, Run, ValueRun
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import ANY_VALUE, RecordSerializers
-from ottla.client.producer.turns import NOT_READ
+from ottla.client.producer.turns import LONG_HOLD_SECONDS, NOT_READ
 from ottla.client.runtime.at_exit import OpenProducer, exit_flush
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
@@ -58,14 +57,13 @@ from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import TopicPartition
 lazy from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 lazy from ottla.client.producer import transactions
+lazy from ottla.client.producer.preparing import prepare_in_order
 lazy from ottla.client.producer.transactions import TransactionManager
 
 MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
 """Brokers detect duplicates only among a producer's last five batches."""
 MIN_LOOKUP_SECONDS: Final = 5.0
 """How long a lookup may wait for a silent broker if `max_block_ms` is shorter, so that a first send can succeed."""
-LONG_HOLD_SECONDS: Final = 0.05
-"""An application that has kept the event loop from running for this long also waits for its earlier records."""
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
 _WITHOUT_TRANSACTION: Final = nullcontext(0)

@@ -17,7 +17,7 @@ from mypy_extensions import mypyc_attr
 from ottla.client.arguments.forms import as_headers
 from ottla.client.arguments.validation import conform
 from ottla.client.network.metadata import TopicInfo
-from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, StickyChoice
+from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.delivery import Delivery
@@ -27,6 +27,7 @@ from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.common.inputs.times import ExactTime, is_in_another_unit
 from ottla.common.records.hashing import partition_for_key
 from ottla.common.records.record import Headers
+from ottla.common.records.sticky import StickyChoice
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -166,6 +167,8 @@ class RecordRouter:
         self._place_key = None if placement == DEFAULT_PLACEMENT else KEY_PLACEMENTS[placement]
         """None for the default, which compiled code calls directly."""
         self._topics: dict[str, TopicQueues] = {}
+        self._latest: TopicQueues | None = None
+        """Saves a lookup, because most records have the topic of the previous one."""
 
     def send(
         self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
@@ -207,7 +210,9 @@ class RecordRouter:
     def queues_of(self, topic: str) -> TopicQueues | None:
         """Return a topic's queues, or None if its metadata is not cached."""
         info = self._metadata.get(topic)
-        queues = self._topics.get(topic)
+        queues = self._latest
+        if queues is None or queues.info is not info:
+            queues = self._latest = self._topics.get(topic)
         if queues is not None and queues.info is info:
             return queues
         if info is None or not info.partitions:

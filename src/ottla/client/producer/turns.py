@@ -1,8 +1,10 @@
 """Decides when a program that sends record after record must let the event loop run.
 
 `enqueue` rarely has to wait, so a loop over it would keep the sender and all other tasks from running. The time from
-the first record until the event loop runs again is a *hold*. Once a hold has lasted `TURN_SECONDS` or has filled
-`TURN_BATCHES` batches, the next record first gives the event loop a turn. Those batches then share their requests.
+the first record until the event loop runs again is a *hold*. The next record first gives the event loop a turn if the
+hold has filled `TURN_BATCHES` batches, which then share their requests, or if it has lasted `LONG_HOLD_SECONDS`. A
+slow source gets a turn after each record. A quick one must not get one every few milliseconds: each turn sends the
+batches that have lingered, and with thousands of partitions those would have one record each.
 
 Reading the loop's clock for each record would cost a fifth of `enqueue`. But the wall clock has just been read for the
 record's timestamp. So while the wall clock advances, the loop's clock is read only once in a millisecond. If the wall
@@ -14,7 +16,8 @@ from typing import Final, final
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.runtime.loop_guard import LoopGuard
 
-TURN_SECONDS: Final = 0.002
+LONG_HOLD_SECONDS: Final = 0.05
+SLOW_RECORD_SECONDS: Final = 0.005
 TURN_BATCHES: Final = 8
 NS_PER_MS: Final = 1_000_000
 NOT_READ: Final = 0
@@ -29,6 +32,7 @@ class Turns:
         self._loop_guard = loop_guard
         self._accumulator = accumulator
         self._held_since: float | None = None
+        self._checked_at = 0.0
         self._due_at_count = 0
         self._is_due = False
         """Stays set until the loop has run, so that no task's record overtakes one that waits for the turn."""
@@ -54,8 +58,9 @@ class Turns:
             self._held_since = now
             self._due_at_count = self._accumulator.filled_count + TURN_BATCHES
             self._loop_guard.running_loop().call_soon(self._end_hold)
-        elif now - self._held_since >= TURN_SECONDS:
+        elif now - self._held_since >= LONG_HOLD_SECONDS or now - self._checked_at >= SLOW_RECORD_SECONDS:
             self._is_due = True
+        self._checked_at = now
 
     def begin_hold(self) -> None:
         """Start to measure the time until the event loop runs, unless that has already begun."""

@@ -17,8 +17,6 @@ from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
 from ottla.client.producer.closing import giving_way_to
-from ottla.client.producer.feed import Feed
-from ottla.client.producer.preparing import prepare
 from ottla.client.producer.producer import ProducerSettings, check_bulk_arguments
 from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.results import RecordMetadata, Written
@@ -31,6 +29,8 @@ from ottla.client.serializers import AnySerializer
 from ottla.client.sync.base import Client, blocking, opened, within
 from ottla.common.clock import Clock
 from ottla.model import TopicPartition
+lazy from ottla.client.producer.feed import Feed
+lazy from ottla.client.producer.preparing import prepare
 
 _new: Final = object.__new__
 
