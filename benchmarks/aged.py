@@ -291,8 +291,11 @@ class AgedBroker(ExitStack):
 
     def retention(self) -> Iterator[float]:
         directory = self._data / "history-0"
+        last_expired = sorted(directory.glob("*.log"))[-2]
         yield time.monotonic()
-        yield self._wait("retention", lambda: len(os.listdir(directory)) < 20)
+        # Listing the full directory at each poll would take half a core from the bystander, and only during the job.
+        self._wait("retention", lambda: not last_expired.exists())
+        yield self._wait("the deletion of the files", lambda: len(os.listdir(directory)) < 20)
 
     def snapshot(self) -> Iterator[float]:
         yield (started_at := time.monotonic())
