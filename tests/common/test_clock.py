@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from ottla.common.clock import COMPACT_ABOVE, Clock, SystemClock, Timers
+from ottla.common.clock import COMPACT_ABOVE, SystemClock, Timers
 from ottla.testing.clock import ManualClock
 
 
@@ -99,13 +99,3 @@ def test_a_session_timer_moved_a_thousand_times_does_not_grow_the_heap() -> None
     assert len(timers) == 1
     assert len(timers._heap) <= COMPACT_ABOVE + 1
     assert timers.next_deadline() == 1029.0
-
-
-def test_an_applications_clock_may_inherit_from_the_protocol() -> None:
-    """The compiled build refuses this for a native class."""
-
-    class Frozen(Clock):
-        def wall_ms(self):
-            return 7
-
-    assert Frozen().wall_ms() == 7

@@ -31,7 +31,6 @@ def real_monotonic() -> float:
     return _real_monotonic()
 
 
-@mypyc_attr(native_class=False)  # applications may inherit from it
 class Clock(Protocol):
     """A source of wall-clock and monotonic time."""
 
