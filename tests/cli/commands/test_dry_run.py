@@ -55,7 +55,7 @@ def test_a_dry_run_fails_where_the_real_run_would(ottla, ottla_broker):
     for words, stdin, reason in [
         ("", "tea\n", "without a key"),
         ("--key a -p 5", "tea\n", "partition 5 does not exist"),
-        ("-i csv --key a", "item,n\ntea,5\nTotal,5\n", "row of totals"),
+        ("-i csv --key a", "item,n\ntea,5\npie,2\nTotal,7\n", "row of totals"),
         (f"stock.csv --key a --schema item.avsc --registry {ottla_broker.registry_url}", "", "not compatible"),
     ]:
         failed = ottla(f"produce t --dry-run {words}", stdin)

@@ -168,6 +168,7 @@ def test_a_late_deletion_of_segments_spares_a_recreated_topic(tmp_path: Path) ->
     kept.timers.run_due(kept.clock.monotonic())
     while kept.manager.offsets(TP).log_start_offset == 0:
         kept.offload.run_work()
+        kept.offload.run_loop()
     kept.manager.delete(TP)
     kept.manager.create(TP, OTHER_ID, config)
     fill(kept, 1)
