@@ -536,10 +536,10 @@ def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp
         host.run("contrib/install")
         host.run("""echo '"ottla.later"' > /opt/ottla/lib/python3.15/site-packages/ottla/common/config/later.py""")
         broken = host.run("realpath /opt/ottla").strip()
-        assert host.attempt(f"mv {broken}/bin {broken}/lost; systemctl restart ottla").returncode
+        assert host.attempt(f"mkdir /lost; mv {broken}/bin/python* /lost; systemctl restart ottla").returncode
         host.run("contrib/install --rollback")
         check_that_it_runs(LATEST)
 
-        host.run(f"mv {broken}/lost {broken}/bin; contrib/install; systemctl stop ottla; rm -r /var/lib/ottla")
+        host.run(f"mv /lost/* {broken}/bin; contrib/install; systemctl stop ottla; rm -r /var/lib/ottla")
         host.run("ottla host restore; systemctl start ottla")
         assert (version(host), orders(host)) == ("99.0.0", {"old"})
