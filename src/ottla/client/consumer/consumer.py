@@ -66,7 +66,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     Args:
         bootstrap: HOST:PORT addresses, as a list or separated by commas.
         settings: Fetch settings.
-        auto_offset_reset: Overrides the value in `settings`.
+        auto_offset_reset: Where to start without a valid position: "earliest", "latest" or another value of
+            `FetchSettings`. It overrides the value in `settings`.
         isolation_level: Overrides the value in `settings`.
         key_deserializer: Converts the keys of single records. Batches always hold bytes.
         value_deserializer: The same for values.
