@@ -21,7 +21,7 @@ from ottla.testing import EmbeddedBroker
 from tests.support.process import OTTLA
 
 JOBS: Final = {
-    "`produce` of lines, kcat": 1.5,
+    "`produce` of lines, kcat": 1.2,
     "`consume --json`, kcat": 1.0,
     "CSV to Avro, confluent-kafka": 0.5,
     "Avro to JSON, confluent-kafka": 0.5,
