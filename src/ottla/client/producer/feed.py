@@ -56,7 +56,7 @@ class Feed:
                 self._loop.run(self._drain())
             if source.error is not None:
                 raise source.error
-        except Exception:
+        except Exception:  # the earlier records are still delivered, and an error of theirs is raised instead
             self._loop.run(self._finish())
             raise
         self._loop.run(self._finish())

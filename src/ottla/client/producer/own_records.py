@@ -36,7 +36,7 @@ class OwnRecords:
             batch.last_span = self._follow(batch, count - 1, count)
 
     def fail(self, error: Exception) -> None:
-        """Note the error of a record that has reached no batch."""
+        """Note the error of a record, unless an earlier one has failed."""
         if self.error is None:
             self.error = error
 

@@ -42,7 +42,7 @@ from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.own_records import OwnRecords
 from ottla.client.producer.results import RecordMetadata, Written
 from ottla.client.producer.router import OutgoingRecord, RecordRouter, TopicQueues
-from ottla.client.producer.runs import ColumnRun, Run, ValueRun
+from ottla.client.producer.runs import Run, ValueRun
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import ANY_VALUE, RecordSerializers
 from ottla.client.producer.turns import LONG_HOLD_SECONDS, NOT_READ
@@ -52,7 +52,6 @@ from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer
 from ottla.common.clock import Clock
 from ottla.common.records.compression import Codec, deflate
-from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import TopicPartition
 lazy from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
@@ -477,7 +476,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
                     await self._append_run(run, transaction)
                     if run.error is not None:
                         raise run.error  # inside the block, so that a commit that waits for all the values fails
-        except Exception:
+        except Exception:  # the earlier records are still delivered, and an error of theirs is raised instead
             await self._wait_for(own)
             raise
         await self._wait_for(own)
@@ -794,16 +793,9 @@ async def partition_count(producer: Producer, topic: str) -> int:
         raise
 
 
-def column_run(
-    producer: Producer,
-    topic: str,
-    keys: list[bytes | None],
-    values: list[bytes | None],
-    headers: list[Headers],
-    partitions: list[int | None],
-) -> Run:
-    """Return serialized records in the form that `enqueue_run` takes."""
-    return ColumnRun(producer._router, topic, keys, values, headers, partitions)
+def record_router(producer: Producer) -> RecordRouter:
+    """Return what a `Run` needs to append records. For callers of `enqueue_run`."""
+    return producer._router
 
 
 async def enqueue_run(producer: Producer, run: Run) -> None:

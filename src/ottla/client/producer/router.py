@@ -36,6 +36,7 @@ IDLE_SECONDS: Final = 300.0
 """How long an unused topic stays in metadata requests (Kafka's metadata.max.idle.ms)."""
 
 _time_ns: Final = time.time_ns
+"""Bound early, because compiled code would look it up for each record."""
 
 
 @final
@@ -167,8 +168,6 @@ class RecordRouter:
         self._place_key = None if placement == DEFAULT_PLACEMENT else KEY_PLACEMENTS[placement]
         """None for the default, which compiled code calls directly."""
         self._topics: dict[str, TopicQueues] = {}
-        self._latest: TopicQueues | None = None
-        """Saves a lookup, because most records have the topic of the previous one."""
 
     def send(
         self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
@@ -210,9 +209,7 @@ class RecordRouter:
     def queues_of(self, topic: str) -> TopicQueues | None:
         """Return a topic's queues, or None if its metadata is not cached."""
         info = self._metadata.get(topic)
-        queues = self._latest
-        if queues is None or queues.info is not info:
-            queues = self._latest = self._topics.get(topic)
+        queues = self._topics.get(topic)
         if queues is not None and queues.info is info:
             return queues
         if info is None or not info.partitions:

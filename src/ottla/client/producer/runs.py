@@ -43,7 +43,7 @@ class Run:
         """Whether `take` runs the application's code, which may block for any time."""
 
     def take(self) -> OutgoingRecord | None:
-        """Return the next record, or None at the end."""
+        """Return the next record, or None at the end. Each kind of run defines this."""
         raise NotImplementedError
 
     def append_some(self) -> OutgoingRecord | None:

@@ -10,7 +10,8 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.errors import CommitOutcomeUnknown
-from ottla.client.producer.producer import Producer, ProducerSettings, column_run, enqueue_run, wait_notice
+from ottla.client.producer.producer import Producer, ProducerSettings, enqueue_run, record_router, wait_notice
+from ottla.client.producer.runs import ColumnRun
 from ottla.common.config.values import INT32_MAX
 from ottla.common.inputs.doubts import Doubt, doubt
 from ottla.common.inputs.mistakes import Mistake
@@ -304,7 +305,8 @@ class TopicSender:
                     await self._send_record(record)
 
     async def _send_run(self, run: InputRun) -> None:
-        records = column_run(self.producer, self._topic, run.keys, run.values, run.headers, run.partitions)
+        router = record_router(self.producer)
+        records = ColumnRun(router, self._topic, run.keys, run.values, run.headers, run.partitions)
         try:
             await enqueue_run(self.producer, records)
         except _RECORD_ERRORS as error:
