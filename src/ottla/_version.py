@@ -1,3 +1,3 @@
 """The version string, alone, so that nothing imports the package root to learn it."""
 
-__version__ = "0.17.0.dev0"
+__version__ = "0.18.0.dev0"

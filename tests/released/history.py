@@ -8,6 +8,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 COMMITS = {  # newest first
+    "0.17.0": "1ceb6e0446d48ec5fdb557d8d0d89b2d64310c5d",
     "0.16.0": "a9ee15e9808f51a48772461c566f779eef4bd89c",
     "0.15.0": "705569aebed9997375cea87baea91f02669f24d5",
     "0.14.0": "68d35fc4bd2de1b5b4d9da0f37075468d145f721",
