@@ -1,14 +1,13 @@
 """The catalogue of safeguards: code that protects stored records, fences a replaced writer or checks access.
 
-Each entry plants a fault that disables one safeguard, and names the test or the seed that must then fail. The TOML
-files beside this module hold the entries as `["FILE"."what it ensures"]`, with FILE in `src/ottla/`, and these keys:
+Each entry plants a fault that disables one safeguard, and names the test or the simulation that must then fail.
+The TOML files here hold the entries as `["FILE"."what it ensures"]`, with FILE in `src/ottla/`, and these keys:
 
     replace     a text that occurs exactly once in the file
     with        the text that takes its place
     test        the test that must then fail, in `tests/`
-    simulation  instead of a test: "broker" or "client"
-    seed        the seed of that simulation that must then fail
-    failure     a text that the failure must contain; a seed checks many rules, so it needs one
+    simulation  instead of a test: "broker" or "client"; one of its `SEEDS` must then fail
+    failure     a text that the failure must contain; a simulation checks many rules, so it needs one
 """
 
 import tomllib
@@ -30,7 +29,6 @@ class Safeguard(NamedTuple):
     replacement: str
     test: str = ""
     simulation: str = ""
-    seed: int = 0
     failure: str = ""
 
     def __str__(self):
@@ -69,8 +67,8 @@ def why_outdated(safeguard, root=ROOT):
         return str(error)
     if safeguard.test:
         return None if _is_defined(safeguard.test, root) else f"{safeguard.test} does not exist; update `test`"
-    if safeguard.simulation not in SIMULATIONS or safeguard.seed not in SEEDS or not safeguard.failure:
-        return f"give either a `test`, or a `simulation`, a `seed` from 1 to {SEEDS[-1]} and a `failure`"
+    if safeguard.simulation not in SIMULATIONS or not safeguard.failure:
+        return "give either a `test`, or a `simulation` and a `failure`"
     return None
 
 

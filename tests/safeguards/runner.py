@@ -1,4 +1,4 @@
-"""Plants a safeguard's fault in a copy of the source, and judges whether its test or seed catches the fault.
+"""Plants a safeguard's fault in a copy of the source, and judges whether its test or simulation catches it.
 
 One copy serves many entries, so Python compiles only the changed file again. The copy comes first in PYTHONPATH, ahead
 of a compiled installation, and the processes that a test starts inherit that path.
@@ -9,19 +9,19 @@ code. So the changed file leaves a mark when any process imports it, and the fai
 
 import os
 import re
-import shlex
 import shutil
-import subprocess
 import sys
 from contextlib import contextmanager
+from functools import partial
 from importlib.util import cache_from_source
 from pathlib import Path
+from subprocess import PIPE, STDOUT, Popen
 from tempfile import TemporaryDirectory
 
-from tests.safeguards.catalogue import PACKAGE, ROOT, SIMULATIONS
+from tests.safeguards.catalogue import PACKAGE, ROOT, SEEDS, SIMULATIONS
 
 FAILED_TEST = re.compile(r"^FAILED ", re.MULTILINE)
-FAILED_SEED = re.compile(r"^seed \d+ at \S+ s: Violation: ", re.MULTILINE)
+BROKEN_RULE = re.compile(r"^seed \d+ at \S+ s: Violation: (.*)", re.MULTILINE)
 BROKEN_FAULT = re.compile(
     r"NameError|ImportError|UnboundLocalError|SyntaxError|IndentationError"
     r"|syntax error at|could not determine data type"  # from PostgreSQL
@@ -37,10 +37,10 @@ class SourceCopy:
         self._copy = shutil.copytree(package, self._directory / package.name, ignore=shutil.ignore_patterns("*.so"))
 
     def why_missed(self, safeguard):
-        """Run the entry's test or seed with its fault. Return None if it fails as expected, and otherwise why not."""
+        """Run the entry's test or seeds with its fault. Return None if one fails as expected, and otherwise why not."""
         # In the shared directory, pytest would delete other runs' files before its summary, and end if that fails.
         with TemporaryDirectory(ignore_cleanup_errors=True) as scratch, self.planted(safeguard) as mark:
-            output = self.run_python(*_arguments(safeguard, scratch))
+            output = self.run_python(*_arguments(safeguard, scratch), until=partial(_a_seed_catches, safeguard))
             print(output)
             return judge(safeguard, output, was_imported=mark.exists())
 
@@ -58,14 +58,22 @@ class SourceCopy:
             finally:
                 _write_module(path, original)
 
-    def run_python(self, *arguments):
-        """Run Python on the copy, and return all that it has printed."""
+    def run_python(self, *arguments, until=lambda line: False):
+        """Run Python on the copy, and return all that it has printed. End it at a line for which `until` is true."""
         # A test that needs a bucket says so. The others are quicker without one.
         environment = {"OTTLA_TEST_STORE": "database", **os.environ, "PYTHONPATH": str(self._directory)}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
         command = [sys.executable, *arguments]
-        done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
-        return done.stdout + done.stderr
+        lines = []
+        with Popen(command, cwd=ROOT, env=environment, stdout=PIPE, stderr=STDOUT, text=True) as process:
+            try:
+                for line in process.stdout:
+                    lines.append(line)
+                    if until(line):
+                        break
+            finally:
+                process.kill()
+        return "".join(lines)
 
 
 def _write_module(path, source):
@@ -76,9 +84,14 @@ def _write_module(path, source):
 
 def _arguments(safeguard, scratch):
     if safeguard.simulation:
-        return ["-m", SIMULATIONS[safeguard.simulation], str(safeguard.seed)]
+        return ["-m", SIMULATIONS[safeguard.simulation], str(SEEDS[0]), "--count", str(len(SEEDS))]
     options = ["-qx", "--tb=line", "--show-capture=no", "-pno:cacheprovider", f"--basetemp={scratch}"]
     return ["-m", "pytest", *options, f"tests/{safeguard.test}"]
+
+
+def _a_seed_catches(safeguard, output):
+    """A fault can break other rules in other seeds. Only the rule that the entry names counts."""
+    return bool(safeguard.simulation) and any(safeguard.failure in rule for rule in BROKEN_RULE.findall(output))
 
 
 def judge(safeguard, output, was_imported):
@@ -87,14 +100,12 @@ def judge(safeguard, output, was_imported):
         return "no process has imported the changed file"
     if broken := BROKEN_FAULT.search(output):
         return f"the replacement is broken ({broken[0]}); update `with`"
-    is_expected = safeguard.failure in output
     if safeguard.simulation:
-        if FAILED_SEED.search(output) and is_expected:
+        if _a_seed_catches(safeguard, output):
             return None
-        search = f"python -m tests.safeguards --search {shlex.quote(str(safeguard))}"
-        return f"seed {safeguard.seed} does not report {safeguard.failure!r}; find another seed with: {search}"
+        return f"none of the first {len(SEEDS)} seeds reports {safeguard.failure!r}; write a test for the fault"
     if "TimeLimitExceeded" in output:
         return "the test hangs instead of failing"
     if not FAILED_TEST.search(output):
         return "the test does not fail"
-    return None if is_expected else f"the test fails, but not with {safeguard.failure!r}"
+    return None if safeguard.failure in output else f"the test fails, but not with {safeguard.failure!r}"

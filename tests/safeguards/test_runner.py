@@ -2,12 +2,21 @@
 
 import pytest
 
-from tests.safeguards.catalogue import Safeguard, why_outdated
+from tests.safeguards.catalogue import SIMULATIONS, Safeguard, why_outdated
 from tests.safeguards.runner import SourceCopy, judge
 
 LOCK = Safeguard("access.toml", "door.py", "a key is needed", "key == 1", "True", test="test_door.py::test_lock[a]")
-SEEDED = LOCK._replace(test="", simulation="broker", seed=7, failure="lost write")
+SEEDED = LOCK._replace(test="", simulation="broker", failure="lost write")
 OPEN_DOOR = "from ottla.door import opens; print(opens(2))"
+SIMULATION = """
+import sys
+from ottla.door import opens
+
+first, _, count = sys.argv[1:]
+for seed in range(int(first), int(first) + int(count)):
+    if seed > 1 and opens(seed):
+        print(f"seed {seed} at 1.000 s: Violation:", "lost write" if seed == 3 else "duplicate", flush=True)
+"""
 
 
 @pytest.fixture
@@ -40,7 +49,7 @@ def test_an_entry_that_fits_is_not_outdated(root):
         (LOCK._replace(text="key"), "'key' occurs 2 times"),
         (LOCK._replace(file="gate.py"), "the file does not exist"),
         (LOCK._replace(test="test_door.py::test_bolt"), "test_door.py::test_bolt does not exist"),
-        (SEEDED._replace(seed=101), "a `seed` from 1 to 100"),
+        (SEEDED._replace(simulation="cluster"), "a `simulation`"),
         (SEEDED._replace(failure=""), "a `failure`"),
     ],
 )
@@ -65,6 +74,18 @@ def test_no_fault_survives_in_the_bytecode(copy):
     assert copy.run_python("-c", OPEN_DOOR) == "False\n"
 
 
+def test_a_simulation_tries_seeds_until_one_breaks_the_expected_rule(root, monkeypatch, capsys):
+    (root / "src/ottla/simulation.py").write_text(SIMULATION)
+    monkeypatch.setitem(SIMULATIONS, "broker", "ottla.simulation")
+    copy = SourceCopy(root / "copy", root / "src/ottla")
+
+    assert copy.why_missed(SEEDED) is None
+    assert capsys.readouterr().out.strip().endswith("seed 3 at 1.000 s: Violation: lost write")
+
+    assert "none of the first 100 seeds" in copy.why_missed(SEEDED._replace(failure="not durable"))
+    assert "seed 100 " in capsys.readouterr().out
+
+
 def test_the_expected_failure_catches_a_fault():
     assert judge(LOCK, "E assert False\nFAILED tests/test_door.py", was_imported=True) is None
     assert judge(SEEDED, "seed 7 at 1.000 s: Violation: lost write: a-0", was_imported=True) is None
@@ -82,9 +103,10 @@ def test_a_failure_without_the_changed_file_proves_nothing():
         (LOCK, "E NameError: name 'x' is not defined\nFAILED tests/test_door.py", "the replacement is broken"),
         (LOCK, "E TimeLimitExceeded: Timeout\nFAILED tests/test_door.py", "hangs"),
         (LOCK._replace(failure="opened"), "FAILED tests/test_door.py", "not with 'opened'"),
-        (SEEDED, "1 of 1 seeds from 7 passed", "--search 'door.py: a key is needed'"),
-        (SEEDED, "seed 7 at 1.000 s: Violation: duplicate: a-0", "does not report 'lost write'"),
-        (SEEDED, "seed 7 at 1.000 s: TypeError: lost write", "does not report 'lost write'"),
+        (SEEDED, "100 of 100 seeds from 1 passed", "none of the first 100 seeds reports 'lost write'"),
+        (SEEDED, "seed 7 at 1.000 s: Violation: duplicate: a-0", "reports 'lost write'"),
+        (SEEDED, "seed 7 at 1.000 s: TypeError: lost write", "reports 'lost write'"),
+        (SEEDED, "seed 6 at 1.000 s: Violation: duplicate\nseed 7 at 1.000 s: TypeError: lost write", "reports"),
     ],
 )
 def test_any_other_result_is_a_miss(entry, output, reason):

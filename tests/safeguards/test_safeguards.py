@@ -1,11 +1,11 @@
-"""Each safeguard in the catalogue has a test or a seed that fails without it."""
+"""Each safeguard in the catalogue has a test or a simulation that fails without it."""
 
 import pytest
 
 from tests.safeguards.catalogue import read_catalogue, why_outdated
 from tests.safeguards.runner import SourceCopy
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]  # longer than the limit of the test that an entry runs
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]  # enough for the test that an entry runs, or all seeds
 
 
 @pytest.fixture(scope="session")
