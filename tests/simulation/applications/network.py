@@ -7,7 +7,7 @@ from collections import deque
 from ottla.client.security.sasl import SaslPlain
 from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.protocol.codec import decode, encode
-from ottla.common.protocol.headers import decode_request_header
+from ottla.common.protocol.headers import decode_request_header, encode_response_header
 from tests.simulation.applications.front import Front
 from tests.simulation.loop import PROCESS
 from tests.simulation.network import Transport
@@ -64,6 +64,8 @@ class Network:
         """The highest version that the servers offer, for each API in which they are older than the real broker."""
         self.has_features = True
         """Whether the servers name their finalized features. Without them, a producer's transactions follow KIP-98."""
+        self.edits = {}
+        """For an API, a function that changes each response as another kind of server would send it."""
         self.hosts = {}
         """The IP addresses of a name. Any other name is its own address."""
 
@@ -255,6 +257,12 @@ class Socket(asyncio.Transport):
             if not self._network.has_features:
                 response.finalized_features = []
             data = data[:4] + encode(response, header.api_version)
+        if edit := self._network.edits.get(header.api_key):
+            api = API[header.api_key]
+            response = read_response(data, api.response, header.api_version, header.correlation_id)
+            edit(response)
+            data = encode_response_header(header.correlation_id, api.response_header_version(header.api_version))
+            data += encode(response, header.api_version)
         self._active_at = self._world.loop.now
         if not self.is_forgotten:
             self.incoming.put(len(data).to_bytes(4) + data)

@@ -2,7 +2,9 @@
 
 The broker decides both by the group's settings. With Kafka's defaults, a group's first fetch from a partition skips the
 jobs that are already there, and the jobs of aborted transactions are delivered. So before a member fetches, it gives
-the group `SAFE_SETTINGS`, except where the group has a value of its own. It then waits until the leader has them.
+the group `SAFE_SETTINGS`, except where the group has a value of its own. It then waits until the leader shows
+them. Apache Kafka applies them only later, so the member also waits for that (see `applied_settings.py`), unless the
+group already had the settings and has a position in each partition.
 
 A member may lack the permission for that, and most such members do no harm. So it stops only in these cases:
 
@@ -31,6 +33,7 @@ from ottla.client.network.cluster import Cluster
 from ottla.client.requests.fetch_session import FetchPosition
 from ottla.client.requests.list_offsets import require_offsets
 from ottla.client.requests.single_fetch import aborted_of, records_of, send_fetch, without_session
+from ottla.client.share.applied_settings import AppliedSettings
 from ottla.client.share.records import ShareRecord, transactional_offsets
 from ottla.common.config.required_groups import parse_groups
 from ottla.common.config.topic_settings import REQUIRED_GROUPS
@@ -73,27 +76,54 @@ class GroupSetup:
         self._limit = DEFAULT_LIMIT
         self._refusal: KafkaError | None = None
         """Why this member cannot set the group up."""
+        self._has_lacked_settings = False
+        """Whether this member has seen the group without a setting. If the group has it now, the setting is new."""
+        self._applied = AppliedSettings(cluster, group_id)
         self._ready_nodes: set[int] = set()
 
     def is_ready_at(self, node_id: int) -> bool:
-        """Return whether a broker is known to have both settings, so that nothing is left to check."""
+        """Return whether a broker is known to apply both settings, so that nothing is left to check."""
         return node_id in self._ready_nodes
 
     @property
     def may_get_aborted_jobs(self) -> bool:
         return self._refusal is not None and ISOLATION in self._missing
 
-    async def prepare(self, node_id: int, partitions: Collection[TopicPartition]) -> None:
-        """Make the first fetch from some of a leader's partitions safe, or raise `KafkaError`."""
+    async def prepare(self, node_id: int, partitions: Collection[TopicPartition]) -> bool:
+        """Make the first fetch from some of a leader's partitions safe, or raise `KafkaError`.
+
+        Return False while the leader may not have applied the settings. The session then calls again after a pause, in
+        which it can renew its locks.
+        """
         try:
             async with asyncio.timeout(SETUP_SECONDS):
+                if await self._applied.is_waiting(node_id):
+                    return False
                 missing = await self._set_up(node_id)
+                if await self._needs_wait(node_id, partitions, missing):
+                    await self._applied.begin_wait(node_id)
+                    if await self._applied.is_waiting(node_id):
+                        return False
                 if missing:
                     await self._check_partitions(node_id, partitions, missing)
-                else:
+                elif node_id in self._applied.settled_nodes:
                     self._ready_nodes.add(node_id)
+                return True
         except TimeoutError:
             raise RequestTimedOut(f"the set-up of share group {self._group_id} has timed out") from None
+
+    async def _needs_wait(self, node_id: int, partitions: Collection[TopicPartition], missing: set[str]) -> bool:
+        """Return whether the fetch relies on settings that the leader shows, but may not have applied yet."""
+        if node_id in self._applied.settled_nodes or START in missing:
+            return False
+        if self._has_lacked_settings and not missing:
+            return True
+        positions = await self._read_positions()
+        return any(partition not in positions for partition in partitions)
+
+    async def _read_positions(self) -> dict[TopicPartition, int]:
+        stored = await ShareGroups(self._cluster).offsets(self._group_id)
+        return {one: found.start_offset for one, found in stored.items() if found.start_offset is not None}
 
     async def _set_up(self, node_id: int) -> set[str]:
         """Set what the group lacks, if this member may. Return the settings that are still missing at a broker."""
@@ -118,6 +148,7 @@ class GroupSetup:
         self._missing = SAFE_SETTINGS.keys() - {
             name for name, one in settings.items() if one.source is ConfigSource.GROUP
         }
+        self._has_lacked_settings |= bool(self._missing)
         if LIMIT_SETTING in settings:
             self._limit = int(settings[LIMIT_SETTING].value or DEFAULT_LIMIT)
         return self._missing
@@ -130,8 +161,7 @@ class GroupSetup:
     # ---- without the permission
 
     async def _check_partitions(self, node_id: int, partitions: Collection[TopicPartition], missing: set[str]) -> None:
-        stored = await ShareGroups(self._cluster).offsets(self._group_id)
-        positions = {one: found.start_offset for one, found in stored.items() if found.start_offset is not None}
+        positions = await self._read_positions()
         if START in missing:
             await self._check_start([one for one in partitions if one not in positions])
         for partition in positions.keys() & partitions if ISOLATION in missing else ():

@@ -64,6 +64,7 @@ RENEW_FROM_VERSION: Final = 2
 MAX_BYTES: Final = 50 << 20
 OVERDUE_SECONDS: Final = 1.0
 """This long after it was due to answer, a broker no longer counts when a worker's places are divided."""
+SETUP_PAUSE_SECONDS: Final = 0.1
 
 
 @dataclass(slots=True, eq=False)
@@ -207,8 +208,10 @@ class ShareSessionHandler:
         elif self._failures > 4 and self._failures.bit_count() == 1:
             _log.warning("share group %s cannot fetch, retrying: %s", self._group_id, error)
         self._cluster.refresh_soon()
-        delay = self._cluster.retry_delay_seconds(self._failures)
-        self._backoff = asyncio.get_running_loop().call_later(delay, self._end_backoff)
+        self._pause_fetching(self._cluster.retry_delay_seconds(self._failures))
+
+    def _pause_fetching(self, seconds: float) -> None:
+        self._backoff = asyncio.get_running_loop().call_later(seconds, self._end_backoff)
 
     def _end_backoff(self) -> None:
         self._backoff = None
@@ -280,11 +283,14 @@ class ShareSessionHandler:
     async def _prepare(self, partitions: set[PartitionId]) -> None:
         """Have the group set up for new partitions. A failure leaves the session and its locks as they are."""
         try:
-            await self._setup.prepare(self._node_id, [self._named(partition) for partition in partitions])
+            is_safe = await self._setup.prepare(self._node_id, [self._named(partition) for partition in partitions])
         except KafkaError as error:
             self._back_off(error)
-        else:
+            return
+        if is_safe:
             self._prepared |= partitions
+        else:
+            self._pause_fetching(SETUP_PAUSE_SECONDS)
 
     async def _judge_transactional_jobs(self) -> None:
         locks, self._unjudged = self._unjudged, []
