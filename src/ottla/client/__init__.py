@@ -32,6 +32,7 @@ lazy from ottla.client.view.view import TableView
 lazy from ottla.client.worker.batched import Batched
 lazy from ottla.client.worker.failures import FailedRecord, Retry, Skip
 lazy from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
+lazy from ottla.common.records.record import Headers
 
 __all__ = [
     "Admin",
@@ -53,6 +54,7 @@ __all__ = [
     "FetchSettings",
     "GroupMetadata",
     "GroupSettings",
+    "Headers",
     "IsolationLevel",
     "MemberIdentity",
     "NewRecord",

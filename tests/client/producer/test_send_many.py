@@ -29,11 +29,11 @@ class Prepared(PreparedSerializer):
 def send_many(request, ottla_broker):
     """Send to the topic `t` with a new producer. Its close would raise a failure that `send_many` has not reported."""
 
-    def run(values, key=None, **options):
+    def run(values, key=None, headers=(), **options):
         if request.param == "blocking":
             producer = sync.Producer(ottla_broker.address, **options)
             try:
-                return producer.send_many("t", values, key=key)
+                return producer.send_many("t", values, key=key, headers=headers)
             finally:
                 producer.close()
 
@@ -41,7 +41,8 @@ def send_many(request, ottla_broker):
             producer = Producer(ottla_broker.address, **options)
             await producer.start()
             try:
-                return await producer.send_many("t", values if request.param == "asyncio" else awaited(values), key=key)
+                source = values if request.param == "asyncio" else awaited(values)
+                return await producer.send_many("t", source, key=key, headers=headers)
             finally:
                 await producer.close()
 
@@ -76,6 +77,18 @@ def test_records_are_stored_as_a_loop_stores_them(ottla_broker, send_many, optio
             producer.enqueue("the-loop", row, key=row["id"])
     assert send_many(iter(ROWS), key=lambda row: row["id"], **options) == len(ROWS)
     assert stored(ottla_broker) == stored(ottla_broker, "the-loop")
+
+
+def test_every_record_gets_the_headers(ottla_broker, send_many):
+    send_many(["a", None], headers=iter([("source", "backfill"), ("empty", None)]))
+    assert [record.headers for record in ottla_broker.records("t")] == [(("source", b"backfill"), ("empty", None))] * 2
+
+
+def test_invalid_headers_are_refused_before_a_value_is_read(send_many):
+    source = iter(["a"])
+    with pytest.raises(TypeError, match=r"headers\[count\]"):
+        send_many(source, headers={"count": 1})
+    assert list(source) == ["a"]
 
 
 def test_each_value_is_serialized_in_the_callers_thread_before_the_next_is_read(ottla_broker, send_many):

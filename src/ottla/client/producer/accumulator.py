@@ -2,6 +2,10 @@
 
 A batch is due when it is full, has lingered or is flushed, and accepts records until the sender takes it. A batch
 reserves memory in steps as it grows, so that thousands of partitions can each have an open one.
+
+A record that finds the buffer full waits in a *line*, and only the first record of that line may reserve memory.
+Otherwise the small records of a bulk load would take each piece that becomes free, and a large record would never fit.
+A record must leave the line before it waits for anything but memory, because it holds up all the others.
 """
 
 import asyncio
@@ -53,6 +57,8 @@ class Accumulator:
         self._lingering: deque[tuple[float, ProducerBatch]] = deque()
         self._linger_timer: asyncio.TimerHandle | asyncio.Handle | None = None
         self._memory_released = asyncio.Event()
+        self._line: dict[object, None] = {}
+        """The records that wait for memory, oldest first."""
         self._unsettled: dict[ProducerBatch, None] = {}
         self._refusal: KafkaError | None = None
         self._check_age_at = 0.0
@@ -98,32 +104,43 @@ class Accumulator:
         self._memory_released.set()
 
     def append(
-        self, queue: PartitionQueue, timestamp_ms: int, key: bytes | None, value: bytes | None, headers: Headers
+        self,
+        queue: PartitionQueue,
+        timestamp_ms: int,
+        key: bytes | None,
+        value: bytes | None,
+        headers: Headers,
+        record: object = None,
     ) -> ProducerBatch | None:
-        """Append a record and return its batch, or None if the buffer is full. Raises `MessageTooLarge`."""
+        """Append a record and return its batch, or None if it must wait for memory. Raises `MessageTooLarge`.
+
+        `record` is the object by which the line knows the record.
+        """
         self.check_accepting()
         size_bytes = max_record_bytes(key, value, headers)
         batch = queue.open
         if batch is None or batch.size_bytes + size_bytes > batch.reserved_bytes:
-            batch = self._batch_with_space(queue, size_bytes)
+            batch = self._batch_with_space(queue, size_bytes, record)
             if batch is None:
                 return None
         batch.count = batch.builder.append(timestamp_ms, key, value, headers) + 1
         batch.size_bytes += size_bytes
         return batch
 
-    def _batch_with_space(self, queue: PartitionQueue, record_bytes: int) -> ProducerBatch | None:
+    def _batch_with_space(self, queue: PartitionQueue, record_bytes: int, record: object) -> ProducerBatch | None:
         batch = queue.open
         if batch is None or batch.size_bytes + record_bytes > self._batch_size:
-            return self._next_batch(queue, record_bytes)
+            return self._next_batch(queue, record_bytes, record)
         reserved_bytes = min(self._batch_size, 2 * (batch.size_bytes + record_bytes))
-        if not self._reserve(reserved_bytes, batch.reserved_bytes):
+        if not self._reserve(reserved_bytes, batch.reserved_bytes, record):
             return None
         batch.reserved_bytes = reserved_bytes
         return batch
 
-    def _reserve(self, wanted_bytes: int, held_bytes: int) -> bool:
+    def _reserve(self, wanted_bytes: int, held_bytes: int, record: object) -> bool:
         """Raise a batch's reservation, unless the buffer is full. A batch that is alone may exceed the buffer."""
+        if self._line and next(iter(self._line)) is not record:
+            return False
         available_bytes = self._free_bytes + held_bytes
         if wanted_bytes > available_bytes and available_bytes < self._settings.buffer_memory:
             self.flush()  # sending the open batches frees their memory sooner
@@ -131,7 +148,7 @@ class Accumulator:
         self._free_bytes = available_bytes - wanted_bytes
         return True
 
-    def _next_batch(self, queue: PartitionQueue, record_bytes: int) -> ProducerBatch | None:
+    def _next_batch(self, queue: PartitionQueue, record_bytes: int, record: object) -> ProducerBatch | None:
         settings = self._settings
         if HEADER_BYTES + record_bytes > settings.max_request_size:
             raise MessageTooLarge(
@@ -143,7 +160,7 @@ class Accumulator:
             self.filled_count += 1
             self.mark_due(queue)
         reserved_bytes = max(min(settings.batch_size, FIRST_RESERVATION_BYTES), HEADER_BYTES + record_bytes)
-        if not self._reserve(reserved_bytes, 0):
+        if not self._reserve(reserved_bytes, 0, record):
             return None
         loop = self._loop_guard.running_loop()
         now = loop.time()
@@ -173,6 +190,17 @@ class Accumulator:
                 batch.reserved_bytes = batch.size_bytes
                 batch.queue.close_open()
                 self.mark_due(batch.queue)
+
+    def join_line(self, record: object) -> None:
+        """Give a record the last place in the line, unless it has a place."""
+        self._line[record] = None
+
+    def leave_line(self, record: object) -> None:
+        """Take a record out of the line, if it is there."""
+        if record in self._line:
+            if next(iter(self._line)) is record:
+                self.wake_waiters()  # the next record may fit already
+            del self._line[record]
 
     def wait_for_memory(self) -> Awaitable[object]:
         """Wait until a batch releases its memory.

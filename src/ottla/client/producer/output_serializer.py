@@ -13,7 +13,7 @@ from ottla.common.records.record import Headers
 @final
 @mypyc_attr(acyclic=True)
 class Output:
-    """A serialized record that waits for its batch, such as a stage's output that waits for a transaction.
+    """A stage's serialized output, which waits for a transaction.
 
     Thousands wait at a time. Unlike an `OutgoingRecord`, this can be part of no cycle, so garbage collection skips it.
     """

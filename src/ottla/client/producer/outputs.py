@@ -153,7 +153,7 @@ class OutputWriter:
                 raise UnknownTopicId(str(error))
 
     async def _send(self, records: Sequence[Output]) -> None:
-        await self._producer._append_run(OutputRun(self._router, None, list(records)), self._transactions.number)
+        await self._producer._append_run(OutputRun(self._router, list(records)), self._transactions.number)
         async with self.cluster.time_limit(progress=self.cluster.progress):
             await self._producer.flush()
 

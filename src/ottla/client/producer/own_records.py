@@ -35,10 +35,11 @@ class OwnRecords:
         else:
             batch.last_span = self._follow(batch, count - 1, count)
 
-    def fail(self, error: Exception) -> None:
-        """Note the error of a record, unless an earlier one has failed."""
+    def add_failed(self, batch: ProducerBatch, start: int, end: int) -> None:
+        """Add the records of a failed batch from index `start` to before `end`."""
+        self._failed.append((batch, range(start, end)))
         if self.error is None:
-            self.error = error
+            self.error = batch.error
 
     def wait(self) -> Awaitable[object]:
         """Wait until each record is stored or has failed."""
@@ -66,9 +67,8 @@ class OwnRecords:
                 self._follow(first, start, min(end, first.count))
             if end > first.count:
                 self._follow(second, max(start - first.count, 0), end - first.count)
-        elif (error := batch.error) is not None:
-            self._failed.append((batch, range(start, end)))
-            self.fail(error)
+        elif batch.error is not None:
+            self.add_failed(batch, start, end)
         self._open_count -= 1
         if not self._open_count:
             self._all_done.set()

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
 from typing import Any, Final, Generic, Self
 
-from ottla.client.arguments.forms import HeadersLike, poll_timeout_ms
+from ottla.client.arguments.forms import HeadersLike, as_headers, poll_timeout_ms
 from ottla.client.arguments.validation import (
     NON_NEGATIVE,
     POSITIVE,
@@ -52,6 +52,7 @@ from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer
 from ottla.common.clock import Clock
 from ottla.common.records.compression import Codec, deflate
+from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import TopicPartition
 lazy from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
@@ -443,6 +444,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
         values: Iterable[SentValueT | None] | AsyncIterable[SentValueT | None],
         *,
         key: Callable[[Any], SentKeyT | None] | None = None,
+        headers: HeadersLike = (),
     ) -> int:
         """Send a record for each value, and wait until all are stored. This is the fastest way to send many records.
 
@@ -453,6 +455,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
             topic: The topic name.
             values: An iterable or an async iterable. Each value is serialized before the next one is read.
             key: A function that returns the key for a value. By default, the records have no key.
+            headers: The headers that every record gets, as for `send`.
 
         Returns:
             The number of records.
@@ -462,14 +465,14 @@ class Producer(Generic[SentKeyT, SentValueT]):
             TypeError: `values` is a single string, bytes object or dict.
             Exception: `values`, `key` or a serializer has raised it. The earlier records are still delivered.
         """
-        topic = check_bulk_arguments(topic, values, key)
+        topic, pairs = check_bulk_arguments(topic, values, key, headers)
         self._cluster.check_loop()
-        own = OwnRecords()
-        run = ValueRun(self._router, own, topic, iter(()) if isinstance(values, AsyncIterable) else iter(values), key)
+        source = iter(()) if isinstance(values, AsyncIterable) else iter(values)
+        run = ValueRun(self._router, topic, source, key, pairs)
         try:
             if isinstance(values, AsyncIterable):
                 await self._prepare_for_many(topic, key)
-                await self._append_as_they_come(run, own, values)
+                await self._append_as_they_come(run, values)
             else:
                 with self._sending() as transaction:
                     await self._prepare_for_many(topic, key)
@@ -477,9 +480,9 @@ class Producer(Generic[SentKeyT, SentValueT]):
                     if run.error is not None:
                         raise run.error  # inside the block, so that a commit that waits for all the values fails
         except Exception:  # the earlier records are still delivered, and an error of theirs is raised instead
-            await self._wait_for(own)
+            await self._wait_for(run.own)
             raise
-        await self._wait_for(own)
+        await self._wait_for(run.own)
         return run.count
 
     async def _prepare_for_many(self, topic: str, key: object) -> None:
@@ -487,14 +490,14 @@ class Producer(Generic[SentKeyT, SentValueT]):
         if not self._router.serializers.is_ready(topic, key, ANY_VALUE):
             await prepare_in_order(self._router.serializers, topic, key, ANY_VALUE)
 
-    async def _append_as_they_come(self, run: ValueRun, own: OwnRecords, values: AsyncIterable[Any]) -> None:
+    async def _append_as_they_come(self, run: ValueRun, values: AsyncIterable[Any]) -> None:
         """Each value is a send of its own, so that the source may commit a transaction between two of them."""
         async for value in values:
-            if own.error is None:  # a record may have failed while the source was waiting
+            if run.own.error is None:  # a record may have failed while the source was waiting
                 record = run.record_of(value)
                 delivery = self._router.place_now(record) if self._transactions is None else None
                 run.note_appended((delivery or await self._enqueue_record(record))._batch)
-            if own.error is not None:
+            if run.own.error is not None:
                 break
 
     async def _wait_for(self, own: OwnRecords) -> None:
@@ -709,23 +712,42 @@ class Producer(Generic[SentKeyT, SentValueT]):
         self._router.check_partition(record)
 
     async def _place_blocking(self, record: OutgoingRecord) -> Delivery:
-        """Try before each wait: if the buffer is empty, no batch would end a wait for memory."""
+        """Wait for the record's metadata and for memory, and put it into a batch."""
         deadline = asyncio.get_running_loop().time() + self._settings.max_block_ms / 1000
         while True:
-            if self._transactions is not None:
-                self._transactions.check_writable(record.transaction)
-            if delivery := self._router.place(record):
+            try:
+                delivery = await self._place_when_free(record, deadline)
+            except TimeoutError:
+                raise self._buffer_full(record.topic) from None
+            if delivery is not None:
                 self._router.turns.begin_hold()
                 return delivery
-            self._accumulator.check_accepting()
-            if self._router.is_routable(record):
-                try:
-                    async with asyncio.timeout_at(deadline):
-                        await self._accumulator.wait_for_memory()
-                except TimeoutError:
-                    raise self._buffer_full(record.topic) from None
-            else:
-                await self._look_up(record)
+            await self._look_up(record)
+
+    async def _place_when_free(self, record: OutgoingRecord, deadline: float) -> Delivery | None:
+        """Wait in line for memory, or return None if the record needs a lookup. Raises `TimeoutError` at the deadline.
+
+        Try before each wait: if the buffer is empty, no batch would end a wait for memory.
+        """
+        try:
+            while True:
+                self._check_placeable(record)
+                delivery = self._router.place(record)
+                if delivery is not None or not self._router.is_routable(record):
+                    return delivery
+                self._accumulator.join_line(record)
+                async with asyncio.timeout_at(deadline):
+                    await self._accumulator.wait_for_memory()
+        finally:
+            self._accumulator.leave_line(record)
+
+    def _check_placeable(self, record: OutgoingRecord) -> None:
+        """Raise if a record that has waited must no longer go into a batch."""
+        if record.owner is not None and record.owner.error is not None:
+            raise record.owner.error
+        if self._transactions is not None:
+            self._transactions.check_writable(record.transaction)
+        self._accumulator.check_accepting()
 
     def _buffer_full(self, topic: str) -> BufferFull:
         return BufferFull(
@@ -773,14 +795,14 @@ def wait_notice(producer: Producer) -> WaitNotice:
     return producer._wait_notice
 
 
-def check_bulk_arguments(topic: object, values: object, key: object) -> str:
-    """Refuse arguments that `send_many` would misread, and return the topic."""
+def check_bulk_arguments(topic: object, values: object, key: object, headers: HeadersLike) -> tuple[str, Headers]:
+    """Refuse arguments that `send_many` would misread, and return the topic and the headers."""
     if isinstance(values, str | bytes | bytearray | Mapping):
         raise wrong_type("values", values, "a list of values; use `send` for a single one")
     if key is not None and not callable(key):
         raise wrong_type("key", key, 'a function that returns the key for a value, such as `lambda value: "kitchen"`')
     name: str = conform("topic", topic, str)
-    return name
+    return name, as_headers(headers) if headers else ()
 
 
 async def partition_count(producer: Producer, topic: str) -> int:

@@ -1,8 +1,12 @@
-"""The asyncio producer behind the blocking one. It also takes records from other threads, for `enqueue`.
+"""The asyncio producer behind the blocking one. It also takes records from other threads, through its `Inbox`.
 
-Such a record passes through the `Inbox` into a batch. If it needs metadata or buffer space first, it waits in its
-topic's backlog, where it counts against `buffer_memory` and delays no other topic. Calls that must come after enqueued
-records, such as a flush or a commit, first empty the inbox.
+It keeps two promises. The records of one thread reach a partition in the order in which the thread gave them. And a
+record that is in the inbox is delivered, or its failure is reported.
+
+For the order, a call that must come after the records in the inbox, such as `send`, a flush or a commit, first waits
+until they are in batches. For the delivery, each backlog has a task that waits for metadata or buffer space. That task
+belongs to no call, so Ctrl-C does not cancel it. A record that it cannot place fails like a batch: it is counted and
+logged, and `flush` raises its error unless the application has seen it.
 """
 
 import asyncio
@@ -18,10 +22,10 @@ from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.inbox import Inbox, size_of
+from ottla.client.producer.own_records import OwnRecords
 from ottla.client.producer.producer import Producer
 from ottla.client.producer.results import RecordMetadata
 from ottla.client.producer.router import OutgoingRecord
-from ottla.client.producer.runs import OutputRun
 from ottla.client.runtime.logs import client_logger
 from ottla.errors import InvalidTopicException, KafkaError, UnknownServerError
 
@@ -29,8 +33,8 @@ NO_TRANSACTION: Final = -1
 
 _log = client_logger(__name__)
 
-type Backlog = deque[tuple[OutgoingRecord, float]]
-"""A topic's waiting records, each with its delivery deadline."""
+type Backlog = deque[OutgoingRecord]
+"""A topic's waiting records. They are all of one transaction, because its end waits for them or fails them."""
 
 
 class QueueingProducer(Producer):
@@ -42,10 +46,8 @@ class QueueingProducer(Producer):
         self.inbox = Inbox(self._router, self._accumulator, schedule)
         self.router = self._router
         self.transactions = self._transactions
-        self._backlogs: dict[str, Backlog] = {}
+        self._backlogs = self.inbox.backlogs
         self._tasks: set[asyncio.Task[None]] = set()
-        self._feeds: dict[asyncio.Task[None], OutputRun] = {}
-        """The tasks that are appending what blocking `send_many` calls have read, each with its records."""
         self._requests: deque[tuple[OutgoingRecord, Callable[[Delivery], object]]] = deque()
         self._watchers: dict[OutgoingRecord, list[Callable[[Delivery], object]]] = {}
         self._at_exit.flush = self._flush_at_exit
@@ -63,11 +65,17 @@ class QueueingProducer(Producer):
         self.inbox.wake()
 
     async def wait_for_space(self, record: OutgoingRecord) -> None:
-        """Wait until the inbox may take this record. Raises `BufferFull`."""
+        """Wait until the inbox may take this record. Raises `BufferFull`.
+
+        It may once there is room, or once the backlogs have no older record, so later records cannot keep it waiting.
+        """
         self._drain()
+        inbox, began = self.inbox, asyncio.get_running_loop().time()
         try:
             async with asyncio.timeout(self._settings.max_block_ms / 1000):
-                while self._backlogs and self.inbox.backlog_bytes + size_of(record) > self._accumulator.free_bytes:
+                while inbox.backlog_bytes and self._has_backlog_from(began):
+                    if inbox.backlog_bytes + size_of(record) <= self._accumulator.free_bytes:
+                        break
                     await self._accumulator.wait_for_memory()
         except TimeoutError:
             error = self._buffer_full(record.topic)
@@ -86,24 +94,17 @@ class QueueingProducer(Producer):
         return await asyncio.shield(placed)
 
     async def catch_up(self, topic: str | None = None) -> None:
-        """Wait until the records that were enqueued so far, for one topic or all, are in batches or have failed."""
+        """Wait until the records that the inbox has now, for one topic or all, are in batches or have failed."""
         if not (self.inbox.records or self._backlogs or self._requests):
             return
         self._drain()
-        for record in [backlog[-1][0] for name, backlog in self._backlogs.items() if topic in (None, name)]:
-            await self.delivery_of(record)
+        began = asyncio.get_running_loop().time()
+        while self._has_backlog_from(began, topic):
+            await self._accumulator.wait_for_memory()  # this also ends whenever records leave a backlog
 
-    def add_feed(self, task: asyncio.Task[None], run: OutputRun) -> None:
-        """Make `flush` and `close` wait for a task that appends the records of `run`."""
-        self._feeds[task] = run
-        task.add_done_callback(self._feeds.pop)
-
-    async def _catch_up_with_all(self) -> None:
-        """Wait until the records that `enqueue` and `send_many` have accepted so far are in batches or have failed."""
-        feeds = list(self._feeds)
-        await self.catch_up()
-        if feeds:
-            await asyncio.wait(feeds)
+    def _has_backlog_from(self, time: float, topic: str | None = None) -> bool:
+        """Return whether a record that was waiting at that loop time still is."""
+        return any(each[0].waiting_since <= time for name, each in self._backlogs.items() if topic in (None, name))
 
     # ---- calls that follow enqueued records
 
@@ -114,9 +115,14 @@ class QueueingProducer(Producer):
         self._accumulator.skip_linger_if_alone(delivery._batch)
         return await delivery
 
+    async def finish_many(self, topic: str, own: OwnRecords) -> None:
+        """Wait for the results of a blocking `send_many`, and raise the first error."""
+        await self.catch_up(topic)
+        await self._wait_for(own)
+
     async def flush(self) -> None:
         self.send_buffered()
-        await self._catch_up_with_all()
+        await self.catch_up()
         await super().flush()
 
     def send_buffered(self) -> None:
@@ -136,7 +142,7 @@ class QueueingProducer(Producer):
         self._drain()
         if self._transactions is None:
             self.send_buffered()  # the lookup of one topic must not delay the records of others
-            await self._catch_up_with_all()
+            await self.catch_up()
         await super()._deliver_or_abort()
 
     async def abandon(self) -> None:
@@ -167,9 +173,7 @@ class QueueingProducer(Producer):
         return super()._delaying_error() or next(lookup_errors, None)
 
     def _pending_count(self) -> int:
-        enqueued_count = len(self.inbox.records) + sum(map(len, self._backlogs.values()))
-        read_count = sum(run.waiting_count for run in list(self._feeds.values()))
-        return super()._pending_count() + enqueued_count + read_count
+        return super()._pending_count() + len(self.inbox.records) + sum(map(len, self._backlogs.values()))
 
     # ---- from the inbox to a batch
 
@@ -179,7 +183,7 @@ class QueueingProducer(Producer):
             is_writable = transactions.is_open(transactions.number) and transactions.error is None
             number = transactions.number if is_writable else NO_TRANSACTION
         requests = [self._requests.popleft() for _ in range(len(self._requests))]
-        self.inbox.drain(number, self._backlogs, self._divert)
+        self.inbox.drain(number, asyncio.get_running_loop().time(), self._divert)
         for record, callback in requests:
             if (delivery := record.delivery) is None:
                 self._watchers.setdefault(record, []).append(callback)
@@ -190,66 +194,79 @@ class QueueingProducer(Producer):
 
     def _divert(self, record: OutgoingRecord) -> None:
         """Add a record that cannot go into a batch yet to its topic's backlog."""
-        if self._transactions is not None:
-            if not self._transactions.is_open(record.transaction):  # another thread ended it meanwhile
-                error = TransactionAborted("the transaction was ending when the record was enqueued")
-                self._failures.add(self._reject([record], error))
-                return
-            self._transactions.start_send()
-        backlog = self._backlogs.get(record.topic)
-        if backlog is None:
+        transactions = self._transactions
+        if transactions is not None and not transactions.is_open(record.transaction):  # another thread has ended it
+            error = TransactionAborted("the transaction was ending when the record was enqueued")
+            self._failures.add(self._reject([record], error))
+            self._announce([record])
+            return
+        if record.topic not in self._backlogs:
+            if transactions is not None:
+                transactions.start_send()
             backlog = self._backlogs[record.topic] = deque()
             task = asyncio.get_running_loop().create_task(self._work_off(backlog), eager_start=False)
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-        backlog.append((record, self._accumulator.deadline_for(asyncio.get_running_loop().time())))
-        self.inbox.backlog_bytes += size_of(record)
+        self.inbox.add_to_backlog(record)
 
     async def _work_off(self, backlog: Backlog) -> None:
         """Move a topic's waiting records into batches in order, waiting for metadata or memory as needed."""
-        # One lookup serves all records that are waiting when it begins. Deadlines rise, so the last one marks them.
-        looked_up = -math.inf
+        looked_up = -math.inf  # one lookup serves all records that are waiting when it begins
         loop = asyncio.get_running_loop()
         while backlog:
-            record, deadline = backlog[0]
-            began = loop.time()
+            record, began = backlog[0], loop.time()
             try:
-                if self._transactions is not None:
-                    self._transactions.check_writable(record.transaction)
-                self._accumulator.check_accepting()
-                if delivery := self._router.place(record):
-                    self._leave(backlog)
-                    self._announce(record, delivery)
+                self._check_placeable(record)
+                if placed := self.inbox.place_from(backlog):
+                    self._note_left(backlog, placed)
                 elif not self._router.is_routable(record):
-                    if deadline <= looked_up:
+                    if record.waiting_since <= looked_up:
                         self._router.check_partition(record)
-                    looked_up = backlog[-1][1]
+                    looked_up = backlog[-1].waiting_since
                     await self._look_up(record)
-                elif began < deadline:
-                    await self._accumulator.wait_for_memory()
-                else:
-                    reason = f"no buffer space within delivery.timeout.ms{self._describe_delay()}"
-                    raise DeliveryExpired(f"{record.topic}: {reason}")
+                elif (delivery := await self._place_first(record)) is not None:
+                    self.inbox.note_placed(self.inbox.take_first(backlog), delivery._batch)
+                    self._note_left(backlog, [record])
             except Exception as error:
                 count = 1
                 if self._router.queues_of(record.topic) is None:
                     # The lookup has failed. Records that came late in it, as after a freeze, get one of their own.
-                    halfway = self._accumulator.deadline_for((began + loop.time()) / 2)
-                    count = max(1, sum(expiry <= halfway for _, expiry in backlog))
+                    halfway = (began + loop.time()) / 2
+                    count = max(1, sum(waiting.waiting_since <= halfway for waiting in backlog))
                 self._fail(backlog, count, _as_kafka_error(error))
 
-    def _leave(self, backlog: Backlog) -> OutgoingRecord:
-        record = backlog.popleft()[0]
+    async def _place_first(self, record: OutgoingRecord) -> Delivery | None:
+        """Wait for memory for the first record of a backlog. Returns None if the record needs a lookup.
+
+        A `send_many` blocks its caller, so it waits for `max_block_ms`. An enqueued record waits until it expires.
+        """
+        if record.owner is not None:
+            return await self._place_blocking(record)
+        try:
+            return await self._place_when_free(record, self._accumulator.deadline_for(record.waiting_since))
+        except TimeoutError:
+            reason = f"no buffer space within delivery.timeout.ms{self._describe_delay()}"
+            raise DeliveryExpired(f"{record.topic}: {reason}") from None
+
+    def _note_left(self, backlog: Backlog, records: list[OutgoingRecord]) -> None:
+        """Call this when records have left a backlog, and are in a batch or have failed."""
         if not backlog:
-            del self._backlogs[record.topic]
-        self.inbox.backlog_bytes -= size_of(record)
-        if self._transactions is not None:
-            self._transactions.end_send(record.transaction)
+            del self._backlogs[records[0].topic]
+            if self._transactions is not None:
+                self._transactions.end_send(records[0].transaction)
+        self._announce(records)
         self._accumulator.wake_waiters()
-        return record
 
     def _fail(self, backlog: Backlog, count: int, error: KafkaError) -> None:
-        self._on_failure(self._reject([self._leave(backlog) for _ in range(count)], error))
+        """Fail the first records. If a `send_many` has read the very first, its later values fail with it."""
+        records = [self.inbox.take_first(backlog) for _ in range(count)]
+        if (owner := records[0].owner) is not None:
+            records += [record for record in backlog if record.owner is owner]
+            others = [record for record in backlog if record.owner is not owner]
+            backlog.clear()
+            backlog.extend(others)
+        self._on_failure(self._reject(records, error))
+        self._note_left(backlog, records)
 
     def _fail_backlogs(self, error: KafkaError) -> None:
         for task in self._tasks:
@@ -260,13 +277,18 @@ class QueueingProducer(Producer):
     def _reject(self, records: list[OutgoingRecord], error: KafkaError) -> ProducerBatch:
         batch = self._accumulator.reject(records[0].topic, len(records), error)
         for index, record in enumerate(records):
-            self._announce(record, Delivery(batch, index, record.timestamp_ms))
+            record.set_place(batch, index)
+            if record.owner is not None:
+                record.owner.add_failed(batch, index, index + 1)
         return batch
 
-    def _announce(self, record: OutgoingRecord, delivery: Delivery) -> None:
-        record.set_place(delivery._batch, delivery._index)
-        for callback in self._watchers.pop(record, ()):
-            callback(delivery)
+    def _announce(self, records: list[OutgoingRecord]) -> None:
+        """Call the watchers of records that have got their `Delivery`."""
+        for record in filter(self._watchers.__contains__, records):
+            delivery = record.delivery
+            assert delivery is not None
+            for callback in self._watchers.pop(record):
+                callback(delivery)
 
 
 def _as_kafka_error(error: Exception) -> KafkaError:

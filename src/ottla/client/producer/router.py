@@ -21,6 +21,7 @@ from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.delivery import Delivery
+from ottla.client.producer.own_records import OwnRecords
 from ottla.client.producer.serializing import RecordSerializers
 from ottla.client.producer.turns import NOT_READ, NS_PER_MS, Turns
 from ottla.client.runtime.loop_guard import LoopGuard
@@ -49,11 +50,13 @@ class OutgoingRecord:
         "_index",
         "headers",
         "key",
+        "owner",
         "partition",
         "timestamp_ms",
         "topic",
         "transaction",
         "value",
+        "waiting_since",
         "wall_ns",
     )
 
@@ -76,6 +79,10 @@ class OutgoingRecord:
         """The number of the transaction in which it was sent."""
         self.wall_ns = NOT_READ
         """The reading of the wall clock from which the timestamp comes, for `Turns`."""
+        self.owner: OwnRecords | None = None
+        """The `send_many` that has read it, if any."""
+        self.waiting_since = 0.0
+        """The loop time at which it joined a backlog of the blocking producer."""
         self._batch: ProducerBatch | None = None
         self._index = 0
 
@@ -268,12 +275,13 @@ class RecordRouter:
                 return self._place_anywhere(queues, record)
         if not 0 <= partition < queues.count:
             return None
-        return self._accumulator.append(queues.queues[partition], record.timestamp_ms, key, value, record.headers)
+        queue = queues.queues[partition]
+        return self._accumulator.append(queue, record.timestamp_ms, key, value, record.headers, record)
 
     def _place_anywhere(self, queues: TopicQueues, record: OutgoingRecord) -> ProducerBatch | None:
         sticky, key, value = queues.sticky, record.key, record.value
         queue = queues.queues[sticky.partition if sticky.partition >= 0 else queues.draw()]
-        batch = self._accumulator.append(queue, record.timestamp_ms, key, value, record.headers)
+        batch = self._accumulator.append(queue, record.timestamp_ms, key, value, record.headers, record)
         size_bytes = (0 if key is None else len(key)) + (0 if value is None else len(value))
         if batch is not None and sticky.count(size_bytes, batch_is_full=len(queue.waiting) > 0):
             queues.draw()

@@ -15,10 +15,6 @@ from ottla.common.records.record import Headers
 
 RECORDS_PER_CHECK: Final = 64
 """How many serialized records a run appends before it asks again whether the event loop needs a turn."""
-READ_AHEAD_BYTES: Final = 1 << 20
-"""How far a blocking `send_many` reads ahead of the producer's buffer."""
-OUTPUT_BYTES: Final = 64
-"""What each record counts for besides its content, so that empty ones are limited too."""
 
 _END: Final = object()
 _next: Final[Callable[[Iterator[Any], object], Any]] = next
@@ -87,19 +83,30 @@ class Run:
 class ValueRun(Run):
     """The values of a `send_many`. Each is serialized before the next is read.
 
+    The blocking producer only takes the records, on the calling thread, and puts them into its `Inbox`.
+
     Attributes:
+        own: Follows the records until they are stored.
         error: What the source, `key` or a serializer has raised. That ends the run, and fails none of its records.
     """
 
     def __init__(
-        self, router: RecordRouter, own: OwnRecords, topic: str, values: Iterator[Any], key: Callable[[Any], Any] | None
+        self,
+        router: RecordRouter,
+        topic: str,
+        values: Iterator[Any],
+        key: Callable[[Any], Any] | None,
+        headers: Headers,
     ) -> None:
+        own = OwnRecords()
         super().__init__(router, own)
+        self.own = own
         self.error: Exception | None = None
         self._is_source_slow = True
         self._topic = topic
         self._values = values
         self._key = key
+        self._headers = headers
 
     def take(self) -> OutgoingRecord | None:
         try:
@@ -111,64 +118,25 @@ class ValueRun(Run):
 
     def record_of(self, value: Any) -> OutgoingRecord:
         key = None if self._key is None else self._key(value)
-        return self._router.record(self._topic, value, key, None, None, None)
+        topic, serializers = self._topic, self._router.serializers
+        key_bytes = serializers.key.apply(topic, key)
+        value_bytes = serializers.value.apply(topic, value)
+        record = self._router.serialized_record(topic, value_bytes, key_bytes, None, None, None)
+        record.headers = self._headers
+        record.owner = self.own
+        return record
 
 
 @final
 class OutputRun(Run):
-    """Records that are already serialized. One other thread may add to them with `read_ahead`."""
+    """The outputs of a stage, which are already serialized."""
 
-    def __init__(self, router: RecordRouter, own: OwnRecords | None, outputs: list[Output]) -> None:
-        super().__init__(router, own)
-        self.is_scheduled = False
-        """Whether the loop is going to look for further records.
-
-        The loop clears this before it looks, so that it cannot miss a record that is added just afterwards.
-        """
-        self._added = outputs
-        self._taken: list[Output] = []
-        self._position = 0
-        self._taken_count = 0
-        """How many records have left `_added` so far."""
-
-    @property
-    def waiting_count(self) -> int:
-        """The number of records that are not in a batch yet."""
-        return self._taken_count + len(self._added) - self.count
+    def __init__(self, router: RecordRouter, outputs: list[Output]) -> None:
+        super().__init__(router, None)
+        self._outputs = outputs
 
     def take(self) -> OutgoingRecord | None:
-        if self._position == len(self._taken):
-            self._taken, self._position = self._added.copy(), 0
-            count = len(self._taken)
-            if not count:
-                return None
-            self._taken_count += count
-            del self._added[:count]  # the other thread may have added more
-        self._position += 1
-        return self._taken[self._position - 1].to_send()
-
-    def read_ahead(
-        self, source: ValueRun, complete: Callable[[OutgoingRecord], None] | None, schedule: Callable[[], None]
-    ) -> bool:
-        """Add records until one has failed or `READ_AHEAD_BYTES` are reached. Return False at the source's end.
-
-        `complete` is called with each record first. `schedule` makes the loop append what has been added.
-        """
-        own, size_bytes = self._own, 0
-        assert own is not None
-        while size_bytes < READ_AHEAD_BYTES and own.error is None:
-            record = source.take()
-            if record is None:
-                return False
-            if complete is not None:
-                complete(record)
-            self._added.append(Output(record))
-            key, value = record.key, record.value
-            size_bytes += OUTPUT_BYTES + (0 if key is None else len(key)) + (0 if value is None else len(value))
-            if not self.is_scheduled:
-                self.is_scheduled = True
-                schedule()
-        return True
+        return self._outputs[self.count].to_send() if self.count < len(self._outputs) else None
 
 
 @final

@@ -21,6 +21,7 @@ from ottla.client.producer.producer import ProducerSettings, check_bulk_argument
 from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.results import RecordMetadata, Written
 from ottla.client.producer.router import OutgoingRecord
+from ottla.client.producer.runs import ValueRun
 from ottla.client.producer.serializing import ANY_VALUE
 from ottla.client.runtime.at_exit import exit_flush
 from ottla.client.runtime.loop_thread import shared_loop
@@ -29,7 +30,6 @@ from ottla.client.serializers import AnySerializer
 from ottla.client.sync.base import Client, blocking, opened, within
 from ottla.common.clock import Clock
 from ottla.model import TopicPartition
-lazy from ottla.client.producer.feed import Feed
 lazy from ottla.client.producer.preparing import prepare
 
 _new: Final = object.__new__
@@ -213,13 +213,31 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
 
     @hot_path
     def send_many(
-        self, topic: str, values: Iterable[SentValueT | None], *, key: Callable[[Any], SentKeyT | None] | None = None
+        self,
+        topic: str,
+        values: Iterable[SentValueT | None],
+        *,
+        key: Callable[[Any], SentKeyT | None] | None = None,
+        headers: HeadersLike = (),
     ) -> int:
-        """Send a record for each value, and wait until all are stored. See `ottla.client.Producer.send_many`."""
-        topic = check_bulk_arguments(topic, values, key)
+        """Send a record for each value, and wait until all are stored. See `ottla.client.Producer.send_many`.
+
+        If Ctrl-C ends this call, the values that it has read are still delivered, like enqueued records.
+        """
+        topic, pairs = check_bulk_arguments(topic, values, key, headers)
+        self._loop.check_usable()
         self._prepare(topic, key, ANY_VALUE)
-        feed = Feed(self._loop, self._target, topic, None if self._is_simple else self._complete)
-        return feed.send_all(iter(values), key)
+        run = ValueRun(self._target.router, topic, iter(values), key, pairs)
+        try:
+            while self._inbox.put_values(run, None if self._is_simple else self._complete):
+                self._loop.run(self._target.catch_up(topic))
+            if run.error is not None:
+                raise run.error
+        except Exception:  # the earlier records are still delivered, and an error of theirs is raised instead
+            self._loop.run(self._target.finish_many(topic, run.own))
+            raise
+        self._loop.run(self._target.finish_many(topic, run.own))
+        return run.count
 
     # The serializers and the partitioner run on the calling thread, where they may block or use a client.
 
