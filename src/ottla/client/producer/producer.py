@@ -59,6 +59,7 @@ lazy from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 lazy from ottla.client.producer import transactions
 lazy from ottla.client.producer.preparing import prepare_in_order
 lazy from ottla.client.producer.transactions import TransactionManager
+lazy from ottla.client.runtime.tracing import Tracing
 
 MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
 """Brokers detect duplicates only among a producer's last five batches."""
@@ -67,6 +68,7 @@ MIN_LOOKUP_SECONDS: Final = 5.0
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
 _WITHOUT_TRANSACTION: Final = nullcontext(0)
+_WITHOUT_SPAN: Final = nullcontext()
 
 _log = client_logger(__name__)
 
@@ -143,6 +145,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
         partitioner: A function that selects partitions, in place of `settings.partitioner`.
         cluster: Connection and retry settings.
         clock: The source of record timestamps.
+        tracing: Whether to continue the application's OpenTelemetry traces, which needs the extra `tracing`. Each
+            record then names the current span in its headers, and each call of `send` or `send_many` has a span.
 
     Raises:
         ValueError: An address or setting is invalid.
@@ -158,8 +162,10 @@ class Producer(Generic[SentKeyT, SentValueT]):
         partitioner: Partitioner | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
+        tracing: bool = False,
     ) -> None:
         self._settings = settings = settings or ProducerSettings()
+        self._tracing = Tracing() if tracing else None
         self._cluster = Cluster(bootstrap, cluster, creates_topics=True)
         acks = _acks(settings.acks)
         self._accumulator = Accumulator(
@@ -202,6 +208,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
             serializers=RecordSerializers(key_serializer, value_serializer),
             partitioner=partitioner,
             placement=settings.partitioner,
+            add_trace=None if self._tracing is None else self._tracing.with_current_span,
         )
         self._cluster.idle_topics = self._router.idle_topics
         self._failures = Failures()
@@ -387,11 +394,12 @@ class Producer(Generic[SentKeyT, SentValueT]):
             KafkaError: The broker refused the record, the producer is closed, or it or its transaction has failed.
             Exception: A serializer failed, for example with `RegistryError`. The record is not sent.
         """
-        delivery = await self.enqueue(
-            topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
-        )
-        self._accumulator.skip_linger_if_alone(delivery._batch)
-        return await delivery
+        with self._send_span(topic):
+            delivery = await self.enqueue(
+                topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
+            )
+            self._accumulator.skip_linger_if_alone(delivery._batch)
+            return await delivery
 
     send_and_wait = send
     """The same as `send`."""
@@ -468,22 +476,32 @@ class Producer(Generic[SentKeyT, SentValueT]):
         topic, pairs = check_bulk_arguments(topic, values, key, headers)
         self._cluster.check_loop()
         source = iter(()) if isinstance(values, AsyncIterable) else iter(values)
-        run = ValueRun(self._router, topic, source, key, pairs)
-        try:
-            if isinstance(values, AsyncIterable):
-                await self._prepare_for_many(topic, key)
-                await self._append_as_they_come(run, values)
-            else:
-                with self._sending() as transaction:
+        with self._send_span(topic) as span:
+            run = ValueRun(self._router, topic, source, key, pairs)
+            try:
+                if isinstance(values, AsyncIterable):
                     await self._prepare_for_many(topic, key)
-                    await self._append_run(run, transaction)
-                    if run.error is not None:
-                        raise run.error  # inside the block, so that a commit that waits for all the values fails
-        except Exception:  # the earlier records are still delivered, and an error of theirs is raised instead
+                    await self._append_as_they_come(run, values)
+                else:
+                    with self._sending() as transaction:
+                        await self._prepare_for_many(topic, key)
+                        await self._append_run(run, transaction)
+                        if run.error is not None:
+                            raise run.error  # inside the block, so that a commit that waits for all the values fails
+            except Exception:  # the earlier records are still delivered, and an error of theirs is raised instead
+                await self._wait_for(run.own)
+                raise
             await self._wait_for(run.own)
-            raise
-        await self._wait_for(run.own)
+            self._set_record_count(span, run.count)
         return run.count
+
+    def _send_span(self, topic: str) -> AbstractContextManager[Any]:
+        """Return the block in which a `send` or `send_many` runs. Any thread may use it."""
+        return _WITHOUT_SPAN if self._tracing is None else self._tracing.send_span(topic)
+
+    def _set_record_count(self, span: Any, count: int) -> None:
+        if self._tracing is not None:
+            self._tracing.set_record_count(span, count)
 
     async def _prepare_for_many(self, topic: str, key: object) -> None:
         """Prepare the serializer for values, and also the one for keys if there is a `key` function."""

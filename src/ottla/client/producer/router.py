@@ -150,6 +150,7 @@ class RecordRouter:
     """Puts the records of one producer into batches.
 
     `metadata` is the cluster's cache of topics. `wall_ms` replaces the system's clock as the source of timestamps.
+    `add_trace` extends a record's headers with the caller's span.
     """
 
     def __init__(
@@ -163,6 +164,7 @@ class RecordRouter:
         serializers: RecordSerializers,
         partitioner: Callable[[str, bytes | None, bytes | None, int], Any] | None,
         placement: str = DEFAULT_PLACEMENT,
+        add_trace: Callable[[Headers], Headers] | None = None,
     ) -> None:
         self._metadata = metadata
         self._loop_guard = loop_guard
@@ -174,6 +176,7 @@ class RecordRouter:
         self._partitioner = partitioner
         self._place_key = None if placement == DEFAULT_PLACEMENT else KEY_PLACEMENTS[placement]
         """None for the default, which compiled code calls directly."""
+        self._add_trace = add_trace
         self._topics: dict[str, TopicQueues] = {}
 
     def send(
@@ -198,12 +201,18 @@ class RecordRouter:
         name: str = topic if isinstance(topic, str) else conform("topic", topic, str)
         key_bytes = self.serializers.key.apply(name, key)
         value_bytes = self.serializers.value.apply(name, value)
-        return self.serialized_record(name, value_bytes, key_bytes, partition, headers, timestamp_ms)
+        record = self.serialized_record(name, value_bytes, key_bytes, partition, headers, timestamp_ms)
+        record.headers = self.traced(record.headers)
+        return record
+
+    def traced(self, headers: Headers) -> Headers:
+        """Return the headers to store. Call this in the application's thread or task, whose span they then name."""
+        return headers if self._add_trace is None else self._add_trace(headers)
 
     def serialized_record(
         self, topic: str, value: bytes | None, key: bytes | None, partition: Any, headers: Any, timestamp_ms: Any
     ) -> OutgoingRecord:
-        """Like `record`, for a key and a value that the serializers must not see."""
+        """Like `record`, for a key and a value that the serializers must not see. It adds no trace."""
         number = None if partition is None else operator.index(partition)
         pairs = as_headers(headers) if headers else ()
         if timestamp_ms is not None:

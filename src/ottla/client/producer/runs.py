@@ -106,7 +106,7 @@ class ValueRun(Run):
         self._topic = topic
         self._values = values
         self._key = key
-        self._headers = headers
+        self._headers = router.traced(headers)
 
     def take(self) -> OutgoingRecord | None:
         try:

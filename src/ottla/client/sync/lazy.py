@@ -72,6 +72,7 @@ class LazyProducer(Producer[SentKeyT, SentValueT]):
         partitioner: Partitioner | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
+        tracing: bool = False,
     ) -> None:
         self._connect = partial(
             Producer,
@@ -82,6 +83,7 @@ class LazyProducer(Producer[SentKeyT, SentValueT]):
             partitioner=partitioner,
             cluster=cluster,
             clock=clock,
+            tracing=tracing,
         )
         self._attempts: dict[int, _Attempt] = {}
         """The latest attempt of each process, by its id."""

@@ -5,6 +5,7 @@ import operator
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
+from contextvars import copy_context
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Generic
@@ -81,7 +82,8 @@ class BlockingDelivery:
                 call `enqueue`.
         """
         check_callback("callback", callback)
-        self._producer._target.when_placed(self._record, lambda it: it.add_done_callback(lambda _: callback(self)))
+        call = partial(copy_context().run, callback, self)  # or it could see the current span of another thread
+        self._producer._target.when_placed(self._record, lambda it: it.add_done_callback(lambda _: call()))
 
 
 @checked_arguments
@@ -103,6 +105,7 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         partitioner: Partitioner | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
+        tracing: bool = False,
     ) -> None:
         self._loop = shared_loop()
         self._partitioner = partitioner
@@ -116,6 +119,7 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
                 partitioner=partitioner,
                 cluster=cluster,
                 clock=clock,
+                tracing=tracing,
             )
         )
         self._is_simple = partitioner is None and self._target.transactions is None
@@ -156,9 +160,10 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
         """Send a record and wait until it is stored. See `ottla.client.Producer.send`."""
-        record = self._record(topic, value, key, partition, headers, timestamp_ms)
-        self._choose_partition(record)
-        return self._loop.run(self._target.send_in_order(record))
+        with self._target._send_span(topic):
+            record = self._record(topic, value, key, partition, headers, timestamp_ms)
+            self._choose_partition(record)
+            return self._loop.run(self._target.send_in_order(record))
 
     send_and_wait = send
     """The same as `send`."""
@@ -226,17 +231,19 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         """
         topic, pairs = check_bulk_arguments(topic, values, key, headers)
         self._loop.check_usable()
-        self._prepare(topic, key, ANY_VALUE)
-        run = ValueRun(self._target.router, topic, iter(values), key, pairs)
-        try:
-            while self._inbox.put_values(run, None if self._is_simple else self._complete):
-                self._loop.run(self._target.catch_up(topic))
-            if run.error is not None:
-                raise run.error
-        except Exception:  # the earlier records are still delivered, and an error of theirs is raised instead
+        with self._target._send_span(topic) as span:
+            run = ValueRun(self._target.router, topic, iter(values), key, pairs)
+            self._prepare(topic, key, ANY_VALUE)
+            try:
+                while self._inbox.put_values(run, None if self._is_simple else self._complete):
+                    self._loop.run(self._target.catch_up(topic))
+                if run.error is not None:
+                    raise run.error
+            except Exception:  # the earlier records are still delivered, and an error of theirs is raised instead
+                self._loop.run(self._target.finish_many(topic, run.own))
+                raise
             self._loop.run(self._target.finish_many(topic, run.own))
-            raise
-        self._loop.run(self._target.finish_many(topic, run.own))
+            self._target._set_record_count(span, run.count)
         return run.count
 
     # The serializers and the partitioner run on the calling thread, where they may block or use a client.
