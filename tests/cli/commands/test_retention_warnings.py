@@ -1,15 +1,21 @@
 """A command stops before records expire because of it, and is silent otherwise."""
 
+import asyncio
 import json
+import re
 import time
 
 import pytest
 
-from ottla.client import TopicPartition, sync
+from ottla.client import Admin, TopicPartition, sync
+from ottla.server.registry.storage.kafka_topic import KafkaTopic
+from ottla.server.registry.storage.store import RegistryStore, UnsuitableTopic
 from tests.cli.harness import Ottla
 from tests.toolkit.manage.support import produce_without_timestamps
 
 DAY_MS = 86_400_000
+LAG = "min.compaction.lag.ms"
+LAGGING = f"cleanup.policy=compact {LAG}={DAY_MS}"
 
 
 @pytest.fixture
@@ -48,6 +54,12 @@ def create(broker, name, settings, ages_in_days):
         ("", [0], "configs set topic t retention.bytes=1100000", False),
         ("ottla.required.groups=a", [0, 0], "configs set broker default log.retention.bytes=1100000", False),
         ("", [0], "configs set topic t cleanup.policy=compact", True),
+        (LAGGING, [0], f"configs set topic t {LAG}=1000", True),
+        (LAGGING, [0], f"topics alter t --unset {LAG}", True),
+        (LAGGING, [0], f"configs set topic t {LAG}={2 * DAY_MS}", False),
+        (LAGGING, [0], f"configs set broker default log.cleaner.{LAG}=0", False),
+        (LAGGING, [], f"configs set topic t {LAG}=0", False),
+        (f"{LAG}={DAY_MS}", [0], f"configs set topic t {LAG}=0", False),
         ("cleanup.policy=compact", [9], "configs unset topic t cleanup.policy", True),
         ("cleanup.policy=compact", [3], "configs unset topic t cleanup.policy", False),
         ("cleanup.policy=compact", [3], f"configs set topic t retention.ms={DAY_MS}", False),
@@ -96,11 +108,11 @@ def test_the_count_includes_older_records_without_a_timestamp(ottla_broker, ottl
 
 
 def test_offsets_that_compaction_has_emptied_do_not_stop_a_change(ottla_broker, ottla):
-    settings = {"cleanup.policy": "compact,delete", "segment.ms": 60_000, "min.cleanable.dirty.ratio": 0}
+    settings = {"cleanup.policy": "compact,delete", "segment.ms": 30_000, "min.cleanable.dirty.ratio": 0}
     ottla_broker.create_topic("t", partitions=1, configs=settings)
     ottla_broker.produce("t", "old", key="a", timestamp_ms=days_ago(3))
     ottla_broker.produce("t", "new", key="a")
-    ottla_broker.advance(61)
+    ottla_broker.advance(31)  # after a minute, the command would take the next record for that of a fast clock
     ottla_broker.produce("t", "rolls", key="b")
     ottla_broker.advance(61)
     assert [record.offset for record in ottla_broker.records("t")] == [1, 2]
@@ -122,6 +134,35 @@ def test_a_record_from_the_future_does_not_keep_a_log(ottla_broker, ottla, minut
     ottla("configs set topic t retention.ms=120000 --force")
     ottla_broker.advance(500)
     assert ottla_broker.records("t") == []
+
+
+@pytest.mark.parametrize(("seconds_ahead", "count"), [(0, 4), (30, 4), (300, 10), (3000, 10)])
+def test_a_record_of_a_fast_clock_makes_the_whole_log_count(ottla_broker, ottla, seconds_ahead, count):
+    for seconds in [-3600] * 4 + [0] * 3 + [seconds_ahead] + [0] * 2:
+        ottla_broker.produce("t", "v", partition=0, timestamp_ms=days_ago(0) + seconds * 1000)
+    assert f"deletes up to {count} records" in ottla("configs set topic t retention.ms=1200000").err
+
+
+def test_a_lower_compaction_lag_of_the_broker_stops_for_the_compacted_topics(ottla_broker, ottla):
+    create(ottla_broker, "table", "cleanup.policy=compact", [0, 0])
+    create(ottla_broker, "events", "", [0])
+    assert ottla(f"configs set broker default log.cleaner.{LAG}={DAY_MS}").err == ""
+    result = ottla(f"configs unset broker default log.cleaner.{LAG}")
+    assert (result.code, "up to 2 records of table. Records" in result.err) == (1, True)
+
+
+def test_the_command_that_the_registry_advises_for_its_topic_works_as_printed(ottla_broker, ottla):
+    async def check_topic():
+        async with Admin(ottla_broker.address) as admin:
+            await RegistryStore(KafkaTopic(admin)).check_topic()
+
+    ottla_broker.create_topic("_schemas", partitions=1, configs={"cleanup.policy": "delete"})
+    ottla_broker.produce("_schemas", "{}", key="{}", partition=0)
+    with pytest.raises(UnsuitableTopic) as refusal:
+        asyncio.run(check_topic())
+    result = ottla(re.search("run `ottla (.+)`", str(refusal.value))[1])
+    assert (result.code, result.err) == (0, "")
+    asyncio.run(check_topic())
 
 
 @pytest.mark.parametrize(("value", "age_in_days", "expires"), [("", 9, True), ("", 3, False), ("b", 9, False)])

@@ -16,20 +16,24 @@ from ottla.client.admin.lag import measure_without_commits
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.common.config.required_groups import parse_groups, stored_form
-from ottla.common.config.topic_settings import MIRROR, REQUIRED_GROUPS
+from ottla.common.config.topic_settings import MIRROR, REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.errors import KafkaError
-from ottla.model import IsolationLevel, TopicPartition
+from ottla.model import SCHEMAS_TOPIC, IsolationLevel, TopicPartition
 from ottla.toolkit.manage.backlog import find_empty
 from ottla.toolkit.manage.sizes import leader_sizes, partitions_of, total
 from ottla.toolkit.manage.topic_settings import required_in, source_in, topic_settings
 
 SOON_MS: Final = 10 * 60_000
 """A record that expires within this time counts as deleted by the change, because nobody would undo it in time."""
+_MAX_AHEAD_MS: Final = 60_000
+"""A timestamp that is further ahead comes from a fast clock."""
 _POLICY: Final = "cleanup.policy"
 _MS: Final = "retention.ms"
 _BYTES: Final = "retention.bytes"
-_DEFAULTS: Final = {_POLICY: "delete", _MS: "604800000", _BYTES: "-1"}
+_LAG: Final = "min.compaction.lag.ms"
+_DEFAULTS: Final = {_POLICY: "delete", _MS: "604800000", _BYTES: "-1", _LAG: "0"}
 """Kafka's, for a broker that does not list what a setting falls back to."""
+_BROKER_NAMES: Final = {name: TOPIC_SETTINGS[name].synonyms[0].name for name in _DEFAULTS}
 _UNITS_MS: Final = {"log.retention.minutes": 60_000, "log.retention.hours": 3_600_000}
 _PRECEDENCE: Final = (ConfigSource.TOPIC, ConfigSource.BROKER, ConfigSource.CLUSTER)
 _UNLIMITED: Final = 2**63
@@ -38,7 +42,7 @@ _NO_LIMIT: Final = "-1"
 
 def can_delete_records(setting: str) -> bool:
     """Whether some value of this topic or broker setting makes the broker delete records that it now keeps."""
-    return setting.removeprefix("log.") in (*_DEFAULTS, REQUIRED_GROUPS)
+    return setting in (*_DEFAULTS, *_BROKER_NAMES.values(), REQUIRED_GROUPS)
 
 
 class Retention(NamedTuple):
@@ -46,7 +50,8 @@ class Retention(NamedTuple):
 
     age_ms: int
     size_bytes: int
-    is_compacted: bool
+    compaction_lag_ms: int
+    """How long a record is safe from compaction. Without compaction, that time is unlimited."""
     required_groups: frozenset[str]
     spared_groups: frozenset[str]
     """The groups whose unread records the size limit spares. Only a limit that the topic inherits does that."""
@@ -57,7 +62,8 @@ class Retention(NamedTuple):
         policy, groups = settings[_POLICY], frozenset(required_groups)
         limits = [int(settings[name]) if "delete" in policy else -1 for name in (_MS, _BYTES)]
         age_ms, size_bytes = (_UNLIMITED if limit < 0 else limit for limit in limits)
-        return cls(age_ms, size_bytes, "compact" in policy, groups, frozenset() if has_own_size else groups)
+        lag_ms = int(settings[_LAG]) if "compact" in policy else _UNLIMITED
+        return cls(age_ms, size_bytes, lag_ms, groups, frozenset() if has_own_size else groups)
 
 
 @dataclass
@@ -95,8 +101,12 @@ async def find_deletion(
         alike: defaultdict[tuple[Retention, Retention], list[TopicInfo]] = defaultdict(list)
         for topic in topics:
             entries = settings[topic.name]
-            if source_in(entries) is None:  # a mirror follows its source
-                alike[retention_after(entries, resource, {}), retention_after(entries, resource, changes)].append(topic)
+            if source_in(entries) is not None:  # a mirror follows its source
+                continue
+            old, new = retention_after(entries, resource, {}), retention_after(entries, resource, changes)
+            if topic.name == SCHEMAS_TOPIC:  # the registry asks for compaction, which deletes nothing that it needs
+                new = new._replace(compaction_lag_ms=old.compaction_lag_ms)
+            alike[old, new].append(topic)
         forecast = Forecast()
         for (old, new), group in alike.items():
             await _add_deletion(admin, forecast, group, old, new, now_ms)
@@ -119,9 +129,10 @@ def retention_after(
     entries: Mapping[str, ConfigEntry], resource: ConfigResource, changes: Mapping[str, str | None]
 ) -> Retention:
     """Return what a topic with these settings keeps once the resource is changed. Raises as `Retention.of`."""
-    prefix = "" if resource.type is ResourceType.TOPIC else "log."
-    listed = [name for name in _DEFAULTS if name in entries]
-    values = {name: value_after(entries[name], resource, changes, prefix + name) for name in listed}
+    values = {}
+    for name in _DEFAULTS.keys() & entries.keys():
+        changed_name = name if resource.type is ResourceType.TOPIC else _BROKER_NAMES[name]
+        values[name] = value_after(entries[name], resource, changes, changed_name)
     groups = required_in(entries)
     if resource.type is ResourceType.TOPIC and REQUIRED_GROUPS in changes:
         groups = parse_groups(stored_form(REQUIRED_GROUPS, changes[REQUIRED_GROUPS] or ""))
@@ -157,17 +168,17 @@ def value_after(
 async def _add_deletion(
     admin: Admin, forecast: Forecast, topics: Sequence[TopicInfo], old: Retention, new: Retention, now_ms: int
 ) -> None:
-    starts_compaction = new.is_compacted and not old.is_compacted
+    compacts_sooner = new.compaction_lag_ms < old.compaction_lag_ms
     expires_sooner = new.age_ms < old.age_ms or bool(old.required_groups - new.required_groups)
     spares_fewer = new.size_bytes != _UNLIMITED and bool(old.spared_groups - new.spared_groups)
     shrinks = new.size_bytes < old.size_bytes or spares_fewer
-    if not (starts_compaction or expires_sooner or shrinks):
+    if not (compacts_sooner or expires_sooner or shrinks):
         return
     await admin.cluster.load_topics(topic.name for topic in topics)
     rows = await measure_without_commits(admin.cluster, partitions_of(topics))
     forecast.offsets |= dict.fromkeys(row.partition for row in rows if not row.is_available)
     logs = {row.partition: row.stored for row in rows if row.stored}
-    if starts_compaction:  # any record may have a successor with its key
+    if compacts_sooner:  # any record may have a successor with its key
         forecast.add(logs)
         return
     if expires_sooner and new.age_ms < now_ms and (expiring := await _find_expiring(admin, logs, old, new, now_ms)):
@@ -186,15 +197,16 @@ async def _find_expiring(
     """
     partitions = list(logs)
     recent = await available_offsets(admin.cluster, partitions, now_ms + SOON_MS - new.age_ms)
-    future = await available_offsets(admin.cluster, partitions, now_ms + SOON_MS)
+    future = await available_offsets(admin.cluster, partitions, now_ms + _MAX_AHEAD_MS + 1)
     kept_after = await _first_unread(admin, new.required_groups, partitions)
     kept_before = {} if new.age_ms < old.age_ms else await _first_unread(admin, old.required_groups, partitions)
     expiring = {}
     for partition, log in logs.items():
         start = max(log.start, kept_before.get(partition, -1))
         first_recent = recent.get(partition, -1)
-        # A record from the future keeps nothing, because a broker then goes by the age of the segment's file.
-        if first_recent < 0 or first_recent == future.get(partition) or new.age_ms <= SOON_MS:
+        # A broker judges a segment with a record from the future by the age of its file, which no request reveals.
+        has_fast_clock = future.get(partition, -1) >= 0
+        if first_recent < 0 or has_fast_clock:
             first_recent = log.stop
         if offsets := range(start, min(log.stop, first_recent, kept_after[partition])):
             expiring[partition] = offsets
