@@ -7,11 +7,14 @@ import socket
 import struct
 import sys
 from contextlib import ExitStack, closing
+from functools import partial
 from http.client import HTTPConnection
+from itertools import batched
 from pathlib import Path
 
 import pytest
 
+from ottla.client import Producer
 from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.testing.cluster import running_broker
 from tests.support.ports import free_ports
@@ -98,6 +101,34 @@ def test_a_connected_client_can_still_create_and_use_a_topic(tmp_path):
 
     with serving(command(tmp_path / "data")) as broker:
         asyncio.run(main(broker, int(broker.address.rpartition(":")[2])))
+
+
+@on_linux
+@pytest.mark.slow
+@pytest.mark.parametrize("is_at_once", [False, True])
+def test_a_connected_client_reaches_more_partitions_than_there_are_descriptors_left(tmp_path, is_at_once):
+    """One by one, idle segment files would use up the reserve. At once, the files that flushes have leased would."""
+    count = 50  # the reserve is 16
+
+    async def main(broker, port):
+        async with broker_at(broker.address) as client, Producer(broker.address) as producer:
+            await client.create("t", partitions=count)
+            await producer.send("t", b"first", partition=0)
+            set_limit([broker.process.pid], 128)
+            with ExitStack() as connections:
+                for _ in range(150):
+                    connections.enter_context(socket.create_connection(("127.0.0.1", port), timeout=60))
+                broker.wait_until(lambda: MESSAGE in broker.output, "the limit")
+                sends = [partial(producer.send, "t", b"value", partition=number) for number in range(count)]
+                async with asyncio.timeout(60):
+                    for some in batched(sends, count if is_at_once else 1):
+                        await asyncio.gather(*(send() for send in some))
+                for number in range(count):
+                    assert (await client.read_all("t", partition=number))[-1][1] == b"value"
+
+    with serving(command(tmp_path / "data")) as broker:
+        asyncio.run(main(broker, int(broker.address.rpartition(":")[2])))
+        assert is_at_once or "flushes wait" not in broker.output
 
 
 def test_a_loop_that_cannot_watch_a_listening_socket_still_accepts():

@@ -91,12 +91,13 @@ def make_host(
 ) -> tuple[LogContext, ManualOffload]:
     offload = ManualOffload()
     filesystem = LocalFileSystem() if filesystem is None else filesystem
+    open_files = OpenFiles(filesystem)
     host = LogContext(
         clock=ManualClock(START_WALL_MS) if clock is None else clock,
         filesystem=filesystem,
         offload=offload,
-        open_files=OpenFiles(filesystem),
-        schedule_flush=Flusher(offload, pause).schedule,
+        open_files=open_files,
+        schedule_flush=Flusher(offload, pause, open_files=open_files).schedule,
         syncs_appends=fsync,
     )
     return host, offload

@@ -333,8 +333,8 @@ def descriptor_limit() -> int:
     return _WINDOWS_DESCRIPTORS if IS_WINDOWS else resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
-def has_free_descriptor() -> bool:
-    """Return False if this process has no file descriptor left but those that it keeps for files.
+def has_free_descriptor(kept_share: float = 1.0) -> bool:
+    """Return False if this process has no file descriptor left but those that it keeps for files, or a share of those.
 
     The kernel always gives out the lowest free number. So a caller that asks first never gets one of the highest.
     """
@@ -344,7 +344,7 @@ def has_free_descriptor() -> bool:
         return error.errno not in (errno.EMFILE, errno.ENFILE)
     os.close(lowest_free)
     limit = descriptor_limit()
-    return lowest_free < limit - min(_KEPT_DESCRIPTORS, limit // 8)
+    return lowest_free < limit - kept_share * min(_KEPT_DESCRIPTORS, limit // 8)
 
 
 def raise_descriptor_limit() -> int:

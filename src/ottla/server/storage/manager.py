@@ -131,17 +131,19 @@ class LogManager:
         """With `syncs_metadata`, appends to the metadata log wait for the disk under any flush policy."""
         self._registry = PartitionRegistry(config, filesystem)
         health = Health()
+        open_files = OpenFiles(filesystem)
         self._flusher = Flusher(
             offload,
             max_concurrent=flush_concurrency(filesystem.descriptor_limit() // max(1, len(config.log_dirs))),
             health=health,
             is_awaited=config.flushes_before_ack,
+            open_files=open_files,
         )
         self._context = LogContext(
             clock=clock,
             filesystem=filesystem,
             offload=offload,
-            open_files=OpenFiles(filesystem),
+            open_files=open_files,
             schedule_flush=self._flusher.schedule,
             defer_flush=self._flusher.defer,
             syncs_appends=config.flushes_before_ack,

@@ -10,6 +10,7 @@ from ottla.common.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
 from ottla.server.storage.flush.flusher import MAX_CONCURRENT_FLUSHES, flush_concurrency
+from ottla.server.storage.fs.file_cache import SegmentFile
 from ottla.server.storage_interface import ReadLimit, Ticket
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults.disk import ScratchDisk
@@ -272,6 +273,7 @@ class ShortOfDescriptors:
         self.at_pause: Callable[[], None] = lambda: None
         self.files = FaultyDisk(MemoryFileSystem(clock))
         host, self.offload = make_host(fsync=True, filesystem=self.files, clock=clock, pause=self.pause)
+        self.open_files = host.open_files
         self.log = open_log(Path("/data/t-0"), host=host)
 
     def pause(self) -> None:
@@ -297,6 +299,14 @@ def test_a_flush_without_descriptors_waits_and_loses_nothing(call: str, caplog: 
     assert ticket.is_durable
     assert harness.log.failure is None
     assert caplog.text.count("flushes wait for file descriptors") == 1
+
+
+def test_a_flush_without_descriptors_closes_the_idle_segment_files() -> None:
+    harness = ShortOfDescriptors("sync_directory")
+    idle = SegmentFile(harness.open_files, f"{harness.log.directory}/idle")
+    idle.create()
+    assert harness.append().is_durable
+    assert not idle.is_open
 
 
 @pytest.mark.parametrize("call", ["open", "sync_directory"])

@@ -38,7 +38,7 @@ from ottla.common.health.waits import OutsideWait
 from ottla.common.system.system import SyncNotStarted
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import METADATA_PARTITION, TopicPartition
-from ottla.server.storage.fs.file_cache import SegmentFile
+from ottla.server.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.server.storage.fs.file_names import log_directory_of
 from ottla.server.storage.fs.files import File, FileSystem, is_out_of_descriptors
 from ottla.server.storage.fs.rename_lock import RenameLock
@@ -246,6 +246,7 @@ class Flusher:
         "_is_beginning",
         "_max_concurrent",
         "_offload",
+        "_open_files",
         "_pause",
         "_pauses_left",
         "_waiting",
@@ -262,14 +263,16 @@ class Flusher:
         max_concurrent: int = MAX_CONCURRENT_FLUSHES,
         health: Health | None = None,
         is_awaited: bool = True,
+        open_files: OpenFiles | None = None,
     ) -> None:
         """`pause` runs on a thread between retries. `is_awaited` tells whether producers wait for flushes.
 
         Each concurrent flush keeps its files open and may briefly need one more descriptor. Without a limit, they could
-        all wait for each other.
+        all wait for each other. If a flush finds no descriptor, the idle ones of the `open_files` are closed.
         """
         self._offload = offload
         self._max_concurrent = max_concurrent
+        self._open_files = open_files
         self._pause = pause
         self._disks: dict[str, _Disk] = {}
         self._is_beginning = False
@@ -465,6 +468,8 @@ class Flusher:
         message = f"flushes wait for a file that cannot be opened: {error}"
         if is_out_of_descriptors(error):
             message = f"flushes wait for file descriptors; raise the limit of open files: {error}"
+            if self._open_files is not None:
+                self._open_files.close_idle()
         is_awaited = self._has_waiters(log)
         self._health.report(Problem(ProblemKind.FLUSH, log.partition, f"{log.partition}: {message}", is_awaited), _log)
         self._blocked.add(log)

@@ -2,19 +2,29 @@
 
 Files open on first use. Eviction uses the clock algorithm, so an access costs one attribute store. A leased file is
 never closed: a fetch can finish even if retention or topic deletion removes the file.
+
+Connections can use up all descriptors but a small reserve (`accepting.py`), however empty the cache is. Segment files
+must not take all of that reserve, because a flush, an index or an import also needs a descriptor for a moment. Flushes
+that had leased the last ones would wait for each other for ever. So an open fails a little before the limit, unless
+closing the idle files makes room. The request or the flush is then repeated, as after any other lack of descriptors.
 """
 
+import errno
 import logging
+import os
 from collections import deque
 from collections.abc import Callable
 from typing import Final, final
 
+from ottla.common.system.system import has_free_descriptor
 from ottla.server.storage.fs.files import File, FileSystem, is_out_of_descriptors
 
 _log = logging.getLogger(__name__)
 
 _RESERVED_DESCRIPTORS: Final = 256
 """Kept for sockets, checkpoints and index files."""
+_SPARED_SHARE: Final = 0.25
+"""The share of the process's reserve that segment files leave to other files."""
 _MIN_OPEN_FILES = 16  # not `Final`: the simulation lowers it
 
 
@@ -140,20 +150,26 @@ class OpenFiles:
         return len(self._order)
 
     def admit(self, segment_file: SegmentFile) -> File:
-        """Open the file, evicting idle ones if the cache is full."""
+        """Open the file, evicting idle ones if the cache is full or descriptors are short."""
         if self._count >= self.limit:
             self._sweep()
         try:
-            file = self._filesystem.open(segment_file.path, create=segment_file.is_new)
+            file = self._open(segment_file)
         except OSError as error:
             if not is_out_of_descriptors(error) or not self.close_idle():
                 raise
-            file = self._filesystem.open(segment_file.path, create=segment_file.is_new)
+            file = self._open(segment_file)
         self._count += 1
         if len(self._order) > 2 * self._count + _MIN_OPEN_FILES:  # drop the entries of closed files
             self._order = deque(dict.fromkeys(known for known in self._order if known.is_open))
         self._order.append(segment_file)
         return file
+
+    def _open(self, segment_file: SegmentFile) -> File:
+        # An empty cache has no file that it could close later, so waiting would not help.
+        if self._count and not has_free_descriptor(_SPARED_SHARE):
+            raise OSError(errno.EMFILE, os.strerror(errno.EMFILE), segment_file.path)
+        return self._filesystem.open(segment_file.path, create=segment_file.is_new)
 
     def note_closed(self) -> None:
         self._count -= 1
