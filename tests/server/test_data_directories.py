@@ -88,6 +88,27 @@ def data(original, tmp_path):
     return shutil.copytree(original, tmp_path / "data")
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("log-start-offset-checkpoint", "{}"),
+        ("log-start-offset-checkpoint", "0\n{}"),
+        ("log-start-offset-checkpoint", "0\n1\nt 0 {}"),
+        ("meta.properties", "{}"),
+        ("meta.properties", "version=1\nnode.id=1\ncluster.id=a\ndirectory.id={}"),
+        ("meta.properties", "version={}"),
+        ("__cluster_metadata-0/quorum-state", '{{"data_version":"{}"}}'),
+    ],
+)
+@pytest.mark.parametrize("filler", ["\0", "\x1b", "7"])
+def test_a_start_that_a_damaged_small_file_stops_says_little_and_names_verify(data, name, text, filler):
+    (data / name).write_text(text.format(filler * 5000))
+    message = startup_error(data).replace(str(data), "")
+    assert (name in message, "run `ottla storage verify`" in message) == (True, True), message
+    assert message.isprintable() and len(message) < 300, message
+    assert problems(data)
+
+
 def test_the_parents_of_a_new_directory_are_synced(tmp_path):
     files = FaultyDisk()
 

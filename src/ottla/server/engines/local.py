@@ -11,6 +11,7 @@ from ottla.common.clock import Clock, Timers
 from ottla.common.config.broker_config import BrokerConfig
 from ottla.common.config.log_config import LogConfig
 from ottla.common.config.retention_settings import format_retention
+from ottla.common.inputs.wording import shortened
 from ottla.common.records.compression import Codec
 from ottla.common.system.random_ids import random_uuid
 from ottla.errors import KafkaError, KafkaStorageError
@@ -51,6 +52,7 @@ from ottla.server.storage.kraft.snapshots import ControlBodies
 from ottla.server.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.server.storage.logdir.directory import (
     META_PROPERTIES,
+    CorruptIdentity,
     DirectoryError,
     LocalLogDirectory,
     MetaProperties,
@@ -310,8 +312,9 @@ class LocalEngine:
                 raise StartError(f"ottla.cluster.id (CLUSTER_ID) is {configured!a}; expected printable ASCII")
             return configured or format_uuid(random_uuid())
         if configured and configured != stored.cluster_id:
+            stored_id = shortened(stored.cluster_id)
             raise StartError(
-                f"the log directories belong to cluster {stored.cluster_id}, but ottla.cluster.id (CLUSTER_ID) is "
+                f"the log directories belong to cluster {stored_id}, but ottla.cluster.id (CLUSTER_ID) is "
                 f"{configured!a}; correct or remove that setting"
             )
         return stored.cluster_id
@@ -465,7 +468,9 @@ def assigned_partitions(view: MetadataView, node_id: int) -> dict[TopicPartition
 def _as_start_error() -> Iterator[None]:
     try:
         yield
-    except (DirectoryError, CorruptCheckpoint, CorruptQuorumState) as error:
+    except (CorruptCheckpoint, CorruptIdentity, CorruptQuorumState) as error:
+        raise StartError(f"{error}; for the remedy, run `ottla storage verify` on its log directory") from error
+    except DirectoryError as error:
         raise StartError(str(error)) from error
 
 

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from ottla.common.inputs.wording import shortened
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition, format_uuid, parse_uuid
 from ottla.server.storage.fs.file_names import PARTITION_METADATA
 from ottla.server.storage.fs.files import FileSystem
@@ -18,6 +19,10 @@ LOG_START_OFFSETS: Final = "log-start-offset-checkpoint"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 CLEANER_OFFSETS: Final = "cleaner-offset-checkpoint"
 
+REASON_LENGTH: Final = 130
+"""A parser's error is shortened to this length, because it may quote all of a damaged file."""
+
+_QUOTED_LENGTH: Final = 30
 _VERSION: Final = "0"
 _PARTITION_METADATA_LINES: Final = 2
 
@@ -32,7 +37,7 @@ def parse_checkpoint(text: str, path: str, columns: int) -> list[list[str]]:
     if not lines:
         return []
     if lines[0].strip() != _VERSION:
-        raise CorruptCheckpoint(f"{path} has version {lines[0]!r}, not {_VERSION}")
+        raise CorruptCheckpoint(f"{path} has version {_quoted(lines[0])}, not {_VERSION}")
     expected = _parse_int(lines[1], path) if len(lines) > 1 else -1
     rows = [line.split() for line in lines[2:]]
     if expected != len(rows):
@@ -111,10 +116,14 @@ def write_offsets(filesystem: FileSystem, path: str, offsets: Mapping[TopicParti
     filesystem.replace(path, format_offsets(offsets).encode())
 
 
+def _quoted(text: str) -> str:
+    return f"'{shortened(text, _QUOTED_LENGTH)}'"
+
+
 def _parse_entry(line: str, name: str, path: str) -> str:
     found, separator, value = line.partition(": ")
     if not separator or found != name:
-        raise CorruptCheckpoint(f"{path} has the line {line!r} (expected {name})")
+        raise CorruptCheckpoint(f"{path} has the line {_quoted(line)} (expected {name})")
     return value
 
 
@@ -122,10 +131,10 @@ def _parse_uuid(text: str, path: str) -> TopicId:
     try:
         return TopicId(parse_uuid(text))
     except ValueError as error:
-        raise CorruptCheckpoint(f"{path}: {error}") from error
+        raise CorruptCheckpoint(f"{path}: {shortened(str(error), REASON_LENGTH)}") from error
 
 
 def _parse_int(text: str, path: str) -> int:
-    if not re.fullmatch(r"[+-]?[0-9]+", text.strip()):
-        raise CorruptCheckpoint(f"{path} has {text!r} (expected a number)")
+    if not re.fullmatch(r"[+-]?[0-9]{1,19}", text.strip()):
+        raise CorruptCheckpoint(f"{path} has {_quoted(text)} (expected a number)")
     return int(text)

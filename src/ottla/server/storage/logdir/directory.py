@@ -22,6 +22,7 @@ from contextlib import suppress
 from threading import Lock as ThreadLock
 from typing import Final, NamedTuple
 
+from ottla.common.inputs.wording import shortened
 from ottla.errors import InvalidTopicException
 from ottla.model import METADATA_TOPIC, TopicPartition, format_uuid, parse_uuid
 from ottla.server.storage.fs import locks
@@ -30,6 +31,7 @@ from ottla.server.storage.fs.files import FileSystem, Lock
 from ottla.server.storage.logdir.checkpoint_files import (
     CLEANER_OFFSETS,
     LOG_START_OFFSETS,
+    REASON_LENGTH,
     RECOVERY_POINTS,
     read_offsets,
     write_offsets,
@@ -67,6 +69,10 @@ def is_system_name(name: str) -> bool:
 
 class DirectoryError(Exception):
     """A log directory cannot be used. The message gives the path and the reason in one line."""
+
+
+class CorruptIdentity(DirectoryError):
+    """A directory's `meta.properties` is invalid, or does not fit the metadata."""
 
 
 class MetaProperties(NamedTuple):
@@ -467,11 +473,11 @@ def parse_meta_properties(text: str, path: str) -> MetaProperties:
         cluster_id = entries["cluster.id"]
         directory_id = parse_uuid(entries["directory.id"]) if "directory.id" in entries else None
     except KeyError as error:
-        raise DirectoryError(f"{path} has no {error.args[0]}") from error
+        raise CorruptIdentity(f"{path} has no {error.args[0]}") from error
     except ValueError as error:
-        raise DirectoryError(f"{path}: {error}") from error
+        raise CorruptIdentity(f"{path}: {shortened(str(error), REASON_LENGTH)}") from error
     if version != _META_VERSION:
-        raise DirectoryError(f"{path} has version {version}, not {_META_VERSION}")
+        raise CorruptIdentity(f"{path} has version {version}, not {_META_VERSION}")
     return MetaProperties(cluster_id, node_id, directory_id)
 
 
@@ -519,7 +525,7 @@ def check_known(directories: Iterable[LocalLogDirectory], known: Collection[byte
         found = directory.meta.directory_id if directory.meta is not None else None
         has = "no directory.id" if found is None else f"directory.id={format_uuid(found)}"
         ids = " or ".join(format_uuid(one) for one in known)
-        raise DirectoryError(f"{directory.path}/{META_PROPERTIES} has {has}, but the cluster metadata expects {ids}")
+        raise CorruptIdentity(f"{directory.path}/{META_PROPERTIES} has {has}, but the cluster metadata expects {ids}")
 
 
 def check_none_lost(
@@ -545,7 +551,8 @@ def check_one_owner(directories: list[LocalLogDirectory]) -> None:
     owners = {(found.meta.cluster_id, found.meta.node_id) for found in directories if found.meta is not None}
     if len(owners) > 1:
         paths = ", ".join(directory.path for directory in directories)
-        raise DirectoryError(f"the log directories {paths} belong to different brokers: {sorted(owners)}")
+        shown = [(shortened(cluster_id), node_id) for cluster_id, node_id in sorted(owners)]
+        raise DirectoryError(f"the log directories {paths} belong to different brokers: {shown}")
 
 
 def list_partitions(partitions: Collection[TopicPartition]) -> str:

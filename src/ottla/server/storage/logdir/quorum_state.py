@@ -7,9 +7,11 @@ existing version 0 file keeps its version.
 import json
 from typing import Final, NamedTuple
 
+from ottla.common.inputs.wording import shortened
 from ottla.model import format_uuid
 from ottla.server.storage.fs.file_names import QUORUM_STATE
 from ottla.server.storage.fs.files import FileSystem
+from ottla.server.storage.logdir.checkpoint_files import REASON_LENGTH
 
 NO_NODE: Final = -1
 
@@ -88,8 +90,8 @@ def read_quorum_state(filesystem: FileSystem, path: str) -> QuorumState | None:
     try:
         return parse_quorum_state(filesystem.read(path).decode())
     except (CorruptQuorumState, UnicodeDecodeError) as error:
-        cause = error.__cause__ or error
-        raise CorruptQuorumState(f"{path} cannot be read: {cause}; run `ottla storage repair`") from error
+        cause = shortened(str(error.__cause__ or error), REASON_LENGTH)
+        raise CorruptQuorumState(f"{path} cannot be read: {cause}") from error
 
 
 def write_quorum_state(filesystem: FileSystem, path: str, state: QuorumState) -> None:
