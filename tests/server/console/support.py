@@ -24,6 +24,7 @@ TIME_LIMITS = (
     "server.console.sessions.PERMISSIONS_WAIT_SECONDS",
     "toolkit.manage.lag_causes.MAX_SECONDS",
     "toolkit.manage.losses.MAX_SECONDS",
+    "toolkit.search.letters.SAMPLE_SECONDS",
     "toolkit.search.sampling.MAX_SECONDS",
 )
 """The limits after which a page leaves something out."""

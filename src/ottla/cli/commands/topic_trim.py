@@ -27,6 +27,7 @@ lazy from ottla.toolkit.manage.permissions import require_api, topic_denials
 lazy from ottla.toolkit.manage.positions import TRIM, Anchor, check_one_offset, resolve
 lazy from ottla.toolkit.manage.rules import trim_refusal
 lazy from ottla.toolkit.search.fetching import log_ranges
+lazy from ottla.toolkit.search.letters import impact_on_letters
 
 
 @click.command(
@@ -55,7 +56,8 @@ def trim(
     """Permanently delete the records before an offset or a time.
 
     Nothing is deleted if the offset is past the end of any selected partition. A time in the future
-    is a likely mistake, and so is deleting records that a required group has not read.
+    is a likely mistake, and so is deleting unfinished dead letters, or records that a required group
+    has not read.
     """
     position = position_of(before, TRIM, "--before")
 
@@ -73,7 +75,10 @@ def trim(
             targets = {key: one.offset for key, one in (await resolve(position, logs, admin.list_offsets)).items()}
             moves = {key: range(logs[key].start, offset) for key, offset in targets.items()}
             check_one_offset(position, moves, names_topics=True, names_partitions=bool(partitions))
-            impact = Impact() if force else await impact_of_trim(admin, name, targets)
+            impact = Impact()
+            if not force and any(moves.values()):
+                impact = await impact_of_trim(admin, name, targets)
+                impact = impact.plus(await impact_on_letters(admin, [topic], targets))
             if not dry_run:
                 impact.check()
             results = await _trim(admin, topic, targets, dry_run=dry_run)

@@ -60,6 +60,7 @@ lazy from ottla.toolkit.manage.sizes import topic_sizes
 lazy from ottla.toolkit.manage.topic_settings import required_in
 lazy from ottla.toolkit.manage.unread import RequiredGroup, certainly_missed, measure_required
 lazy from ottla.toolkit.manage.warning_text import up_to
+lazy from ottla.toolkit.search.letters import impact_on_letters
 
 
 @click.group()
@@ -432,22 +433,27 @@ def grow(name: str, partitions: int, as_json: bool, bootstrap: str) -> None:
 def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
     """Delete topics and all their records.
 
-    Deleting records that a required group has not read is a likely mistake.
+    Deleting unfinished dead letters, or records that a required group has not read, is a likely mistake.
     """
     for name in names:
         check_not_internal(name, "deleting")
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
-            number = None if force else number_among(names)
-            if number and not isinstance((await admin.describe_topics([number]))[number], TopicInfo):
-                doubt(f"{number} is taken as another topic's name; to empty one partition, use `ottla topics trim`")
             if not force:
-                (await impact_of_deleting_topics(admin, names)).check()
+                await _check_deletion(admin, names)
             results = await admin.delete_topics(names, return_errors=True)
         return report_changes(results, "deleted", as_json=as_json)
 
     run(work())
+
+
+async def _check_deletion(admin: Admin, names: Sequence[str]) -> None:
+    found = {name: one for name, one in (await admin.describe_topics(names)).items() if isinstance(one, TopicInfo)}
+    if (number := number_among(names)) and number not in found:
+        doubt(f"{number} is taken as another topic's name; to empty one partition, use `ottla topics trim`")
+    impact = await impact_of_deleting_topics(admin, names)
+    impact.plus(await impact_on_letters(admin, found.values())).check()
 
 
 # ---- offsets

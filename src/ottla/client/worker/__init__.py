@@ -24,5 +24,5 @@ A stop or a revocation *closes* the window, so that no job starts, and waits for
 *abandons* the window, so that no job finishes any more. The unfinished records go to their next reader.
 
 This package builds on the internals of the consumers. Only their public classes import it, except that the console
-reads dead letters with `letters/letter_format.py`.
+and the commands read dead letters with `letters/letter_format.py` and `replay_letters.py`.
 """

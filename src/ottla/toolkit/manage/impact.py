@@ -57,6 +57,9 @@ class Impact(NamedTuple):
     def text(self) -> str:
         return join_sentences(self.harms)
 
+    def plus(self, other: Impact) -> Impact:
+        return Impact([*self.harms, *other.harms])
+
     def check(self) -> None:
         """Report the harms as one doubt."""
         if self.harms:

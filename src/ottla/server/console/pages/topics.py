@@ -22,6 +22,7 @@ from ottla.server.console.formats import UNKNOWN, duration
 from ottla.server.console.forms import Form, FormField, is_confirmed, parse_pairs, run_form
 from ottla.server.console.problems import Rejected
 from ottla.server.console.queries.lag import list_groups
+from ottla.server.console.queries.letters import find_lost_letters
 from ottla.server.console.queries.partitions import all_topics, describe_partitions
 from ottla.server.console.tables import paginate, search
 from ottla.server.console.visit import Visit, parse_integer, url
@@ -237,7 +238,7 @@ async def empty(visit: Visit) -> Response:
     back = url(f"/topics/{topic.name}")
 
     async def submit() -> Response:
-        _check_confirmed(visit, topic.name)
+        await _check_deletion(visit, topic)
         results = await visit.admin.delete_records(
             dict.fromkeys(partitions_of([topic]), HIGH_WATERMARK), return_errors=True
         )
@@ -261,7 +262,7 @@ async def delete(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(name)
 
     async def submit() -> Response:
-        _check_confirmed(visit, name)
+        await _check_deletion(visit, topic)
         await visit.admin.delete_topic(name)
         return await _changed(visit, "/topics", f"Deleted topic {name}.")
 
@@ -271,19 +272,23 @@ async def delete(visit: Visit) -> Response:
 
 
 async def _with_loss(visit: Visit, form: Form, topic: TopicInfo) -> Form:
-    """Let a form show the topic's records, and the groups that have not read them."""
+    """Let a form show the topic's records, the groups that have not read them, and its unfinished dead letters."""
     if _has_typed_name(visit, topic.name):  # a count would now delay the deletion, which would take newer records
         return form
-    return form._replace(template="topic_loss.html", details={"loss": await loss_of_topic(visit.admin, topic)})
+    loss, letters = await asyncio.gather(loss_of_topic(visit.admin, topic), find_lost_letters(visit.admin, topic))
+    note = f"{letters.text[0].upper()}{letters.text[1:]}." if letters.harms else ""
+    return form._replace(template="topic_loss.html", note=note, details={"loss": loss})
 
 
 def _has_typed_name(visit: Visit, name: str) -> bool:
     return visit.form.get(_CONFIRM.name, "").strip() == name
 
 
-def _check_confirmed(visit: Visit, name: str) -> None:
-    if not _has_typed_name(visit, name):
+async def _check_deletion(visit: Visit, topic: TopicInfo) -> None:
+    if not _has_typed_name(visit, topic.name):
         raise Rejected("The name does not match. Nothing was deleted.")
+    if not is_confirmed(visit):
+        (await find_lost_letters(visit.admin, topic, is_patient=True)).check()
 
 
 async def _changed(visit: Visit, target: str, notice: str) -> Response:

@@ -6,7 +6,7 @@ page's own letters are read first, since only those can finish them. What has no
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
@@ -19,13 +19,15 @@ from ottla.client.worker.replay_marks import is_mark
 from ottla.common.records.record import Record
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel
+from ottla.toolkit.manage.impact import Impact
 from ottla.toolkit.manage.sizes import partitions_of
-from ottla.toolkit.search.fetching import Ranges, committed_ranges, list_offsets, read_ranges
+from ottla.toolkit.search.fetching import Ranges, committed_ranges, list_offsets
+from ottla.toolkit.search.letters import impact_on_letters, read_into
 
 PAGE_SECONDS: Final = 3.0
 """How long a page reads for its labels and its count."""
 SEARCH_SECONDS: Final = 15.0
-"""How long it reads if the visitor has asked for the unfinished letters, or is about to resend letters."""
+"""How long it reads if the visitor has asked for the unfinished letters, or is about to resend or delete letters."""
 
 
 class LetterState(StrEnum):
@@ -62,20 +64,14 @@ async def read_letters(
     """Find the states of the letters that are `shown`, and then those of all others if it `counts_all`."""
     index, letters = LetterIndex(), Letters()
 
-    async def read(ranges: Ranges) -> None:
-        async with aclosing(read_ranges(admin.cluster, ranges, IsolationLevel.READ_COMMITTED)) as runs:
-            async for run in runs:
-                for record in run.records:
-                    index.add(run.partition.partition, record)
-
     with suppress(KafkaError, TimeoutError):
         async with asyncio.timeout(SEARCH_SECONDS if is_patient else PAGE_SECONDS):
             logs, open_transactions = await committed_ranges(admin, partitions_of([topic]))
             later = await _since(admin, logs, shown) if shown else logs
-            await read(later)
+            await read_into(index, admin, later)
             letters.knows_shown = not open_transactions  # one of them may hide a receipt
             if counts_all:
-                await read({key: range(log.start, later[key].start) for key, log in logs.items()})
+                await read_into(index, admin, {key: range(log.start, later[key].start) for key, log in logs.items()})
                 letters.is_complete = not open_transactions
 
     for letter in index.values():
@@ -111,6 +107,11 @@ async def state_of(
     shown = [Stored(partition, record.offset, record.timestamp)]
     letters = await read_letters(admin, topic, shown, counts_all=False, is_patient=is_patient)
     return letters.state_at(partition, record.offset)
+
+
+async def find_lost_letters(admin: Admin, topic: TopicInfo, *, is_patient: bool = False) -> Impact:
+    """Find the unfinished letters that are deleted with all records of a topic."""
+    return await impact_on_letters(admin, [topic], seconds=SEARCH_SECONDS if is_patient else PAGE_SECONDS)
 
 
 def is_receipt(record: Record) -> bool:
