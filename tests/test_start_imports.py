@@ -112,7 +112,7 @@ def test_completing_the_name_of_a_command_imports_no_command(monkeypatch):
 def test_a_test_broker_starts_without_the_code_for_groups():
     modules = imported_by(command("run --", sys.executable, "-V"))
 
-    assert "ottla.testing.host" in modules
+    assert "ottla.testing.backend.host" in modules
     assert not modules & {"ottla.server.broker.groups.group", "ottla.server.broker.groups.coordinator", PRODUCER}
 
 

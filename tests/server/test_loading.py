@@ -16,7 +16,7 @@ from ottla.server.dialects.kafka.handlers import add_partitions_to_txn, write_tx
 from ottla.server.dialects.kafka.responses import RequestContext
 from ottla.server.dialects.session import Peer
 from ottla.server.server import Server
-from ottla.testing.settings import TEST_SETTINGS
+from ottla.testing.backend.settings import TEST_SETTINGS
 from tests.support.share import build
 from tests.support.turns import BusyClock
 from tests.support.wire import broker_at

@@ -15,9 +15,9 @@ from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.server.server import Server
 from ottla.server.web.http_server import serve_http
 from ottla.server.web.listening import listen, url_of, with_twin
-from ottla.testing import host as test_host
+from ottla.testing.backend import host as test_host
+from ottla.testing.backend.service import BrokerService
 from ottla.testing.options import Options
-from ottla.testing.service import BrokerService
 from tests.support.ports import find_free_port
 from tests.support.process import command, refused
 from tests.support.web import serve_with_http

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client import ProducerSettings, sync
 from ottla.testing import WaitTimeout
-from ottla.testing.consumer_log import MAX_CONSUMERS
+from ottla.testing.backend.consumer_log import MAX_CONSUMERS
 from tests.support.polling import wait_until
 from tests.support.wire import fetch_request
 

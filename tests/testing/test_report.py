@@ -8,7 +8,7 @@ import pytest
 
 from ottla.cli.registry import run_command
 from ottla.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.testing.error_log import MAX_ENTRIES
+from ottla.testing.backend.error_log import MAX_ENTRIES
 from tests.support.pages import OTTLA
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ from ottla.common.protocol.apis import API, ApiKey
 from ottla.common.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.common.protocol.messages.metadata import MetadataRequest
 from ottla.server.dialects.kafka.served_apis import SERVED_APIS
-from ottla.testing.versions.releases import CHANGES, release_versions
+from ottla.testing.backend.versions.releases import CHANGES, release_versions
 
 
 def test_requests_are_logged_as_they_arrived(ottla_broker, new_producer):

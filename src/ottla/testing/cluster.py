@@ -9,12 +9,12 @@ from ottla.common.clock import Clock
 from ottla.server.broker.broker import Broker
 from ottla.server.server import Server
 from ottla.server.storage.fs.files import LocalFileSystem
-from ottla.testing.addresses import client_address, client_listener
 from ottla.testing.arguments import to_properties, to_settings
+from ottla.testing.backend.addresses import client_address, client_listener
+from ottla.testing.backend.config import parse_config, setting_warnings
+from ottla.testing.backend.loop_thread import BrokerThread
+from ottla.testing.backend.settings import TEST_SETTINGS
 from ottla.testing.clock import ManualClock
-from ottla.testing.config import parse_config, setting_warnings
-from ottla.testing.loop_thread import BrokerThread
-from ottla.testing.settings import TEST_SETTINGS
 from ottla.testing.warn import warn_without_failing
 
 __all__ = ["TEST_SETTINGS", "RunningBroker", "broker_in_thread", "running_broker"]

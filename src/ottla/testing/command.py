@@ -24,7 +24,7 @@ from ottla.testing.sweeper import swept_directory
 from ottla.testing.wrapped_command import WrappedCommand
 lazy from ottla.common.config.broker_config import parse_overrides
 lazy from ottla.server.server import StartError
-lazy from ottla.testing.service import BrokerService
+lazy from ottla.testing.backend.service import BrokerService
 
 ADDRESS_VARIABLES: Final = ("OTTLA_BOOTSTRAP", "KAFKA_BOOTSTRAP_SERVERS")
 REGISTRY_VARIABLES: Final = ("OTTLA_REGISTRY", "SCHEMA_REGISTRY_URL")

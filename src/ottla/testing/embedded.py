@@ -38,7 +38,7 @@ from ottla.testing.waiting import NoPositions, Wait
 from ottla.testing.warn import warn_without_failing
 lazy from ottla.client.registry.client import note_reset
 lazy from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer, Serializer
-lazy from ottla.testing.service import BrokerService
+lazy from ottla.testing.backend.service import BrokerService
 
 TIMEOUT_SECONDS: Final = 10.0
 POSITION_SECONDS: Final = 2.0

@@ -7,7 +7,7 @@ from ottla.client.arguments.validation import checked_arguments, conform
 from ottla.errors import ERRORS
 from ottla.testing.arguments import MAX_DELAY_SECONDS, DelaySeconds, ErrorLike, NonNegativeInt, PositiveInt
 from ottla.testing.faults.fault import Effect, Fault, RequestFilter
-lazy from ottla.testing.service import BrokerService
+lazy from ottla.testing.backend.service import BrokerService
 
 
 class _RemoteFault(Fault):

@@ -9,8 +9,8 @@ import os
 
 import pytest
 
+from ottla.testing.backend.settings import DEFAULT_SETTINGS
 from ottla.testing.cluster import broker_in_thread
-from ottla.testing.settings import DEFAULT_SETTINGS
 from tests.client.reference.scene import Scene
 
 

@@ -13,8 +13,8 @@ from ottla.common.schemas.limits import MAX_REFERENCE_DEPTH, MAX_SCHEMA_BYTES
 from ottla.server.registry import analysis
 from ottla.server.registry.api.call import MAX_BODY_BYTES
 from ottla.server.registry.app import ROUTES
+from ottla.testing.backend.service import BrokerService
 from ottla.testing.options import Options
-from ottla.testing.service import BrokerService
 from tests.support.registry import CITY, CITY_WITH_DEFAULT, WEIGHT, Api, avro, json_schema, protobuf
 
 FIRST, SECOND, OTHER = avro("R", WEIGHT), avro("R", WEIGHT, CITY_WITH_DEFAULT), avro("Other", CITY)

@@ -32,8 +32,8 @@ from ottla.model import EARLIEST_TIMESTAMP, FIRST_RESERVED_PRODUCER_ID
 from ottla.server.broker.metadata.change_mirrors import MirrorChange, decide_mirror_changes
 from ottla.server.broker.mirror import BATCHES_PER_STEP, append_copies
 from ottla.server.broker.runtime.time_slices import run_to_completion
+from ottla.testing.backend.time_travel import OffsetClock
 from ottla.testing.cluster import running_broker
-from ottla.testing.time_travel import OffsetClock
 from ottla.toolkit.mirror.side import Copy, Side
 from tests.server.dialects.jafka import harness as jafka
 from tests.server.metrics.harness import monitored, scrape

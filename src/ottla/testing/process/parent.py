@@ -25,7 +25,7 @@ else:
     from ottla.testing.process.posix import PosixProcess as Process
     from ottla.testing.process.posix import socket_pair
 
-_ARGUMENTS: Final = ["-S", *launcher.program("ottla.testing.child")]
+_ARGUMENTS: Final = ["-S", *launcher.program("ottla.testing.backend.child")]
 """`-S` keeps out the tools that patch every interpreter from a `.pth` file or `sitecustomize`."""
 _ENVIRONMENT: Final = current_environment()
 

@@ -12,13 +12,13 @@ from ottla.server.dialects.kafka.dialect import KafkaDialect
 from ottla.server.dialects.kafka.router import Router
 from ottla.server.engines.local import LocalEngine
 from ottla.server.server import Server, StartError
-from ottla.testing.error_log import ErrorLog
+from ottla.testing.backend.error_log import ErrorLog
+from ottla.testing.backend.nodes.topology import NodeTopology
+from ottla.testing.backend.ports import ReservedPorts
+from ottla.testing.backend.time_travel import OffsetClock
+from ottla.testing.backend.versions.cap import VersionCap
 from ottla.testing.faults.disk import ScratchDisk
-from ottla.testing.nodes.topology import NodeTopology
-from ottla.testing.ports import ReservedPorts
-from ottla.testing.time_travel import OffsetClock
-from ottla.testing.versions.cap import VersionCap
-lazy from ottla.testing.nodes.node_set import NodeSet
+lazy from ottla.testing.backend.nodes.node_set import NodeSet
 
 DRAIN_SECONDS: Final = 0.2
 QUIET_ITERATIONS: Final = 20

@@ -25,7 +25,7 @@ from ottla.server.dialects.kafka.admission import Exchange, Interceptor
 from ottla.server.dialects.kafka.entries import topic_of
 from ottla.server.dialects.kafka.handlers.fetch_encoding import fetched_partitions
 from ottla.server.dialects.kafka.responses import RequestContext
-from ottla.testing.coordinators import is_member
+from ottla.testing.backend.coordinators import is_member
 lazy from ottla.server.broker.groups.consumer.classic_codec import decode_assignment
 lazy from ottla.server.broker.groups.group_topics import GroupTopics
 

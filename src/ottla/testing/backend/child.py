@@ -12,10 +12,10 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import Final
 
+from ottla.testing.backend.service import BrokerService
 from ottla.testing.options import Options
 from ottla.testing.process.channel import CallChannel
 from ottla.testing.process.parent_clock import ParentClock
-from ottla.testing.service import BrokerService
 
 if sys.platform == "win32":
     from ottla.common.system.win32 import receive_sockets

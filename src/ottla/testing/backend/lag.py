@@ -7,9 +7,9 @@ from ottla.common.records.control import ControlType, marker_of
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.server.broker.broker import Broker
 from ottla.server.broker.partition import Partition
-from ottla.testing.coordinators import get_group, members_of, share_state
-from ottla.testing.last_subscriptions import LastSubscriptions
-from ottla.testing.topics import get_partitions, read_batches, read_partition, user_topics
+from ottla.testing.backend.coordinators import get_group, members_of, share_state
+from ottla.testing.backend.last_subscriptions import LastSubscriptions
+from ottla.testing.backend.topics import get_partitions, read_batches, read_partition, user_topics
 lazy from ottla.server.broker.groups.group import Group
 lazy from ottla.server.broker.groups.share.group import ShareGroup
 lazy from ottla.server.broker.share.window import FINISHED

@@ -14,10 +14,10 @@ from ottla.server.broker.broker import Broker
 from ottla.server.dialects.kafka.admission import Exchange
 from ottla.server.dialects.kafka.responses import HandlerResult, RequestContext
 from ottla.server.dialects.kafka.router import Router
+from ottla.testing.backend.nodes.leaders import elect_leaders, find_partition
+from ottla.testing.backend.nodes.topology import NodeTopology
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.faults.targets import arrays
-from ottla.testing.nodes.leaders import elect_leaders, find_partition
-from ottla.testing.nodes.topology import NodeTopology
 
 _NODE_RESOURCES: Final = (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
 

@@ -1,4 +1,12 @@
-"""Fails the partitions of a request that another node leads."""
+"""Fails the partitions of a request that another node leads.
+
+One broker serves all nodes, so it leads every partition itself, whichever node the metadata names. Its handlers would
+accept any request, and this interceptor refuses the parts that have reached the wrong node.
+
+A refusal also tells the client where the leader is (KIP-951). The broker's own code builds that hint from
+`Partition.leader_id`, which a single broker never sets. So this module writes the node's id into the broker's real
+partition, just before the hint is built. The broker goes on serving that partition, because `is_led` does not change.
+"""
 
 from functools import partial
 from typing import Final
@@ -12,11 +20,11 @@ from ottla.server.dialects.kafka.admission import Exchange
 from ottla.server.dialects.kafka.handlers.fetch_encoding import fetched_partitions
 from ottla.server.dialects.kafka.leader_hints import add_leader_hints
 from ottla.server.dialects.kafka.served_apis import SERVED_APIS, Awaited
+from ottla.testing.backend.nodes.leaders import find_partition, is_led_elsewhere
+from ottla.testing.backend.nodes.topology import NodeTopology
 from ottla.testing.faults.errors import Matches, fail_part, fail_reads, replace_reads
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.faults.targets import request_targets
-from ottla.testing.nodes.leaders import find_partition, is_led_elsewhere
-from ottla.testing.nodes.topology import NodeTopology
 
 ACKS_ALL: Final = -1
 

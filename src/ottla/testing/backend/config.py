@@ -9,7 +9,7 @@ from ottla.common.config.broker_settings import BROKER_SETTINGS
 from ottla.common.config.effects import ignored_settings
 from ottla.common.config.listeners import MAX_PORT
 from ottla.common.config.values import ConfigError
-from ottla.testing.addresses import client_listener
+from ottla.testing.backend.addresses import client_listener
 from ottla.testing.options import Login
 lazy from ottla.common.security.sasl.jaas import format_jaas_config
 

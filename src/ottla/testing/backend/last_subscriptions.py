@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from ottla.common.protocol.apis import ApiKey
 from ottla.server.dialects.kafka.admission import Exchange, Interceptor
-from ottla.testing.coordinators import find_group
+from ottla.testing.backend.coordinators import find_group
 lazy from ottla.server.broker.groups.classic.group import ClassicGroup
 lazy from ottla.server.broker.groups.consumer.group import ConsumerGroup
 lazy from ottla.server.broker.groups.consumer.topic_patterns import match_topics

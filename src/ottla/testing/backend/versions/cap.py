@@ -11,8 +11,8 @@ from ottla.server.dialects.kafka.errors import unsupported_request
 from ottla.server.dialects.kafka.responses import RequestContext
 from ottla.server.dialects.kafka.router import Router
 from ottla.server.dialects.kafka.served_apis import SERVED_APIS
-from ottla.testing.api_names import find_api
-from ottla.testing.versions.releases import release_versions
+from ottla.testing.backend.api_names import find_api
+from ottla.testing.backend.versions.releases import release_versions
 
 _ABSENT: Final = -1
 _FEATURE_NEEDS: Final[Mapping[str, Mapping[int, int]]] = {

@@ -25,9 +25,9 @@ from ottla.server.dialects.kafka.admission import Exchange
 from ottla.server.dialects.kafka.entries import topic_of
 from ottla.server.dialects.kafka.group_requests import handle_when_loaded
 from ottla.server.dialects.kafka.responses import Handler, RequestContext, Settled
-from ottla.testing.coordinators import expel, is_member
+from ottla.testing.backend.coordinators import expel, is_member
+from ottla.testing.backend.error_log import quoted
 from ottla.testing.disturbance_names import LOST_ACK, LOST_COMMIT, Form
-from ottla.testing.error_log import quoted
 from ottla.testing.faults.errors import stored_batches
 from ottla.testing.faults.patches import PatchingInterceptor
 lazy from ottla.server.broker.groups.streams.group import StreamsGroup

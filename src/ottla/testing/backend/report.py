@@ -6,12 +6,12 @@ from typing import Final
 
 from ottla.errors import KafkaError
 from ottla.server.broker.broker import Broker
-from ottla.testing.consumer_report import describe_consumers
-from ottla.testing.error_log import ErrorLog
+from ottla.testing.backend.consumer_report import describe_consumers
+from ottla.testing.backend.error_log import ErrorLog
+from ottla.testing.backend.host import BrokerHost
+from ottla.testing.backend.lag import describe_group
+from ottla.testing.backend.topics import describe_topic, user_topics
 from ottla.testing.faults.fault import Fault
-from ottla.testing.host import BrokerHost
-from ottla.testing.lag import describe_group
-from ottla.testing.topics import describe_topic, user_topics
 
 MAX_ITEMS: Final = 30
 AT_ONCE_HINT: Final = (

@@ -21,8 +21,8 @@ from ottla.server.broker.partition import Partition, PartitionRead
 from ottla.server.broker.runtime.time_slices import Steps
 from ottla.server.broker.runtime.waiting import wait_for
 from ottla.server.broker.topics import Topic
-from ottla.testing.clock_skew import ClockSkew
-from ottla.testing.config import unknown_settings
+from ottla.testing.backend.clock_skew import ClockSkew
+from ottla.testing.backend.config import unknown_settings
 
 READ_BYTES: Final = 1024 * 1024
 

@@ -12,7 +12,7 @@ from ottla.server.broker.metadata.local_controller import LocalController
 from ottla.server.broker.metadata.partition_records import change_record
 from ottla.server.broker.metadata.records import BrokerRegistrationChangeRecord, MetadataRecord
 from ottla.server.broker.metadata.registration import BrokerIdentity, registration_record
-from ottla.testing.nodes.topology import NodeTopology
+from ottla.testing.backend.nodes.topology import NodeTopology
 
 
 def register_nodes(broker: Broker, topology: NodeTopology) -> None:

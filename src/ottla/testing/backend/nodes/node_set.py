@@ -6,13 +6,13 @@ from ottla.model import TopicPartition
 from ottla.server.dialects.kafka.router import Router
 from ottla.server.dialects.listener import ProtocolListener
 from ottla.server.server import Server
-from ottla.testing.nodes.admin_routing import AdminRouting
-from ottla.testing.nodes.coordinator_routing import CoordinatorRouting
-from ottla.testing.nodes.leader_routing import LeaderRouting
-from ottla.testing.nodes.leaders import elect_leaders, register_nodes
-from ottla.testing.nodes.share_routing import ShareRouting
-from ottla.testing.nodes.topology import CoordinatorKey, NodeTopology
-from ottla.testing.topics import describe_partition
+from ottla.testing.backend.nodes.admin_routing import AdminRouting
+from ottla.testing.backend.nodes.coordinator_routing import CoordinatorRouting
+from ottla.testing.backend.nodes.leader_routing import LeaderRouting
+from ottla.testing.backend.nodes.leaders import elect_leaders, register_nodes
+from ottla.testing.backend.nodes.share_routing import ShareRouting
+from ottla.testing.backend.nodes.topology import CoordinatorKey, NodeTopology
+from ottla.testing.backend.topics import describe_partition
 
 
 class NodeSet:

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.errors import GroupIdNotFound, UnknownTopicOrPartition
 from ottla.server.broker.broker import Broker
-from ottla.testing.coordinators import get_group, members_of, unmatched_topics
-from ottla.testing.host import BrokerHost
-from ottla.testing.lag import describe_lag, lag
-from ottla.testing.last_subscriptions import LastSubscriptions
-from ottla.testing.positions import Positions
-from ottla.testing.topics import describe_topic, read_topic
+from ottla.testing.backend.coordinators import get_group, members_of, unmatched_topics
+from ottla.testing.backend.host import BrokerHost
+from ottla.testing.backend.lag import describe_lag, lag
+from ottla.testing.backend.last_subscriptions import LastSubscriptions
+from ottla.testing.backend.positions import Positions
+from ottla.testing.backend.topics import describe_topic, read_topic
 from ottla.testing.waiting import NoPositions, NotYet
 lazy from ottla.server.broker.groups.consumer.group import ConsumerGroup
 

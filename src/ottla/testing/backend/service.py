@@ -14,26 +14,26 @@ from ottla.common.schemas.extra import require_extra
 from ottla.common.system.system import IS_WINDOWS
 from ottla.model import TopicPartition
 from ottla.server.storage.fs.files import LocalFileSystem
-from ottla.testing import conditions, coordinators, topics
-from ottla.testing.addresses import certificate_aliases
-from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties
-from ottla.testing.clock_skew import ReadTime
-from ottla.testing.config import setting_warnings, with_plain_login
+from ottla.testing.backend import conditions, coordinators, topics
+from ottla.testing.backend.addresses import certificate_aliases
+from ottla.testing.backend.api_names import find_selectable_api
+from ottla.testing.backend.clock_skew import ReadTime
+from ottla.testing.backend.config import setting_warnings, with_plain_login
+from ottla.testing.backend.host import BrokerHost
+from ottla.testing.backend.lag import lag
+from ottla.testing.backend.nodes.topology import CoordinatorKey
+from ottla.testing.backend.report import describe_clients, format_report
+from ottla.testing.backend.settings import DEFAULT_SETTINGS
 from ottla.testing.faults.fault import Effect, Fault, RequestFilter
 from ottla.testing.faults.requests import RequestFaults, Rule
 from ottla.testing.faults.targets import Selector
-from ottla.testing.host import BrokerHost
-from ottla.testing.lag import lag
-from ottla.testing.nodes.topology import CoordinatorKey
 from ottla.testing.options import Location, Login, Options
 from ottla.testing.process.surroundings import Surroundings
 from ottla.testing.received import ReceivedRequest
-from ottla.testing.report import describe_clients, format_report
-from ottla.testing.settings import DEFAULT_SETTINGS
 from ottla.testing.snapshot import Files, read_files, replace_files
 lazy from ottla.common.security.development import create_setup
-lazy from ottla.testing.registry import RegistryHost
+lazy from ottla.testing.backend.registry import RegistryHost
 
 _DIRECTORY_SETTINGS: Final = ("log.dirs", "log.dir", "metadata.log.dir")
 

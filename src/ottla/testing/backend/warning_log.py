@@ -4,7 +4,7 @@ import logging
 from collections import deque
 from typing import Final
 
-from ottla.testing.loop_thread import THREAD_NAME
+from ottla.testing.backend.loop_thread import THREAD_NAME
 lazy from ottla.cli.common.log_format import LogLines
 
 MAX_ENTRIES: Final = 20

@@ -13,9 +13,9 @@ from ottla.model import TopicId
 from ottla.server.dialects.kafka.admission import Exchange
 from ottla.server.dialects.kafka.handlers.share_delivery import MAX_MEMBER_ID_LENGTH, name_leader
 from ottla.server.dialects.kafka.responses import RequestContext
+from ottla.testing.backend.nodes.leaders import is_led_elsewhere
+from ottla.testing.backend.nodes.topology import NodeTopology
 from ottla.testing.faults.patches import PatchingInterceptor
-from ottla.testing.nodes.leaders import is_led_elsewhere
-from ottla.testing.nodes.topology import NodeTopology
 
 type PartitionId = tuple[bytes, int]
 

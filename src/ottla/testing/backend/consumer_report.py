@@ -8,9 +8,9 @@ from ottla.common.protocol.apis import API, ApiKey
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 from ottla.server.broker.broker import Broker
-from ottla.testing.consumer_log import Consumer, ConsumerLog, Progress
-from ottla.testing.error_log import quoted
-from ottla.testing.topics import describe_offsets, read_batches
+from ottla.testing.backend.consumer_log import Consumer, ConsumerLog, Progress
+from ottla.testing.backend.error_log import quoted
+from ottla.testing.backend.topics import describe_offsets, read_batches
 
 MAX_PARTITIONS: Final = 12
 _COMMITS: Final[dict[int, str]] = {

@@ -14,27 +14,27 @@ from ottla.server.broker.broker import Broker
 from ottla.server.broker.runtime.loop import run_steps
 from ottla.server.broker.runtime.time_slices import Steps
 from ottla.server.dialects.kafka.admission import Interceptor
-from ottla.testing.addresses import client_address, client_listener
-from ottla.testing.clock_skew import ClockSkew, ReadTime
-from ottla.testing.config import check_secure, parse_config, with_fixed_ports
-from ottla.testing.consumer_log import ConsumerLog
-from ottla.testing.error_log import ErrorLog
+from ottla.testing.backend.addresses import client_address, client_listener
+from ottla.testing.backend.clock_skew import ClockSkew, ReadTime
+from ottla.testing.backend.config import check_secure, parse_config, with_fixed_ports
+from ottla.testing.backend.consumer_log import ConsumerLog
+from ottla.testing.backend.disturbances import Disturbances
+from ottla.testing.backend.error_log import ErrorLog
+from ottla.testing.backend.kept_connections import KeptConnections
+from ottla.testing.backend.last_subscriptions import LastSubscriptions
+from ottla.testing.backend.loop_thread import BrokerThread
+from ottla.testing.backend.nodes.topology import NodeTopology
+from ottla.testing.backend.ports import ReservedPorts, check_free
+from ottla.testing.backend.positions import Positions
+from ottla.testing.backend.request_log import RequestLog
+from ottla.testing.backend.server import ControlledServer
+from ottla.testing.backend.time_travel import OffsetClock, TimestampShift
+from ottla.testing.backend.versions.cap import VersionCap
+from ottla.testing.backend.warning_log import WarningLog
 from ottla.testing.faults.disk import ScratchDisk
-from ottla.testing.faults.disturbances import Disturbances
 from ottla.testing.faults.fault import Fault
-from ottla.testing.kept_connections import KeptConnections
-from ottla.testing.last_subscriptions import LastSubscriptions
-from ottla.testing.loop_thread import BrokerThread
-from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.options import Options
-from ottla.testing.ports import ReservedPorts, check_free
-from ottla.testing.positions import Positions
-from ottla.testing.request_log import RequestLog
-from ottla.testing.server import ControlledServer
-from ottla.testing.time_travel import OffsetClock, TimestampShift
-from ottla.testing.versions.cap import VersionCap
-from ottla.testing.warning_log import WarningLog
-lazy from ottla.testing.nodes.node_set import NodeSet
+lazy from ottla.testing.backend.nodes.node_set import NodeSet
 
 
 class _Run(NamedTuple):

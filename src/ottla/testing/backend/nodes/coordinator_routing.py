@@ -13,9 +13,9 @@ from ottla.server.dialects.kafka.admission import Exchange
 from ottla.server.dialects.kafka.error_responses import error_response
 from ottla.server.dialects.kafka.group_requests import GROUP_FIELDS
 from ottla.server.dialects.kafka.handlers.find_coordinator import TRANSACTION
+from ottla.testing.backend.nodes.topology import CoordinatorKey, NodeTopology
 from ottla.testing.faults.groups import fail_entries
 from ottla.testing.faults.patches import PatchingInterceptor
-from ottla.testing.nodes.topology import CoordinatorKey, NodeTopology
 
 _TRANSACTION_FIELDS: Final = ("transactional_id", "transactional_ids", "v3_and_below_transactional_id")
 _FOR_TRANSACTION_COORDINATOR: Final = (

@@ -22,11 +22,11 @@ from ottla.server.web.http_server import serve_http
 from ottla.server.web.listening import CannotListen, listen, url_of
 from ottla.server.web.logins import LoginListener
 from ottla.server.web.own_broker import login_listener
-from ottla.testing.config import REGISTRY_HOSTS
-from ottla.testing.host import BrokerHost
-from ottla.testing.loop_thread import BrokerThread
+from ottla.testing.backend.config import REGISTRY_HOSTS
+from ottla.testing.backend.host import BrokerHost
+from ottla.testing.backend.loop_thread import BrokerThread
+from ottla.testing.backend.ports import check_free
 from ottla.testing.options import REGISTRY_CLIENT_ID
-from ottla.testing.ports import check_free
 
 ALLOWED_HOSTS: Final = ("host.docker.internal", "host.containers.internal")
 

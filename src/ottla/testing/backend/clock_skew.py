@@ -21,7 +21,7 @@ from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.server.broker.broker import Broker
 from ottla.server.dialects.kafka.admission import Exchange, Interceptor
-from ottla.testing.time_travel import RECENT_MS, TIMESTAMPS
+from ottla.testing.backend.time_travel import RECENT_MS, TIMESTAMPS
 
 type ReadTime = Callable[[], int | None]
 

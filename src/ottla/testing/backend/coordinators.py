@@ -10,7 +10,7 @@ from ottla.server.broker.partition import Partition
 from ottla.server.broker.runtime.share_state import ShareKey, ShareState
 from ottla.server.broker.runtime.time_slices import Steps
 from ottla.server.broker.runtime.waiting import Promise
-from ottla.testing.topics import user_topics
+from ottla.testing.backend.topics import user_topics
 lazy from ottla.server.broker.groups.classic.requests import LeavingMember
 lazy from ottla.server.broker.groups.consumer.group import ConsumerGroup
 lazy from ottla.server.broker.groups.consumer.topic_patterns import match_topics

@@ -24,10 +24,10 @@ from ottla.server.broker.broker import Broker
 from ottla.server.dialects.kafka.admission import Exchange, Interceptor
 from ottla.server.dialects.kafka.responses import RequestContext
 from ottla.server.storage_interface import LogOffsets
-from ottla.testing.coordinators import share_state, unmatched_topics
+from ottla.testing.backend.coordinators import share_state, unmatched_topics
+from ottla.testing.backend.topics import get_partitions, user_topics
 from ottla.testing.faults.groups import part_for_group, request_groups
 from ottla.testing.faults.targets import request_targets
-from ottla.testing.topics import get_partitions, user_topics
 lazy from ottla.server.broker.groups.assignors import Assignment, TopicIdPartition
 lazy from ottla.server.broker.groups.classic.group import ClassicGroup
 lazy from ottla.server.broker.groups.consumer.classic_codec import (
