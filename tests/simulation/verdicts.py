@@ -6,7 +6,7 @@ from ottla.common.health.health import ProblemKind
 from ottla.model import METADATA_PARTITION
 from ottla.server.broker.metadata.lost_ids import EPOCH_MARGIN
 from ottla.server.engines.storage_tools import take_survey
-from ottla.server.storage.tools.verify import Verdict, Verifier
+from ottla.server.storage.tools.verify import Kind, Verdict, Verifier
 from ottla.testing.memory import MemoryFileSystem
 from tests.simulation.model import require
 
@@ -32,7 +32,7 @@ def compare_verdicts(verdict, logs, disk, saved_before, *, has_lost_files):
     """Call this after a start. `saved_before` are the files with removed bytes that were there before it."""
     problems = [one for one in logs.health.problems() if one.kind in _LOSSES]
     # Verify cannot tell a kill from a snapshot of the volume, so it excuses zeros at the end, and the start does not.
-    is_excused = verdict.has_torn_tail and all(one.kind is ProblemKind.CORRUPTION for one in problems)
+    is_excused = verdict.has(Kind.TORN_TAIL) and all(one.kind is ProblemKind.CORRUPTION for one in problems)
     require(verdict.findings or not problems or is_excused, "verify misses a loss", problems)
 
     require(verdict.findings or not has_lost_files, "verify misses a lost file")

@@ -22,7 +22,7 @@ from ottla.server.storage.tools.rehearsal import find_expectation, find_missing
 from ottla.server.storage.tools.repair import repair_partition
 from ottla.server.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.server.storage.tools.survey import StoredLog, Survey, describe_lost_log
-from ottla.server.storage.tools.verify import Verdict, Verifier
+from ottla.server.storage.tools.verify import Kind, Verdict, Verifier
 
 _FROM_BACKUP: Final = "only a backup can restore this"
 _TOO_LATE: Final = (
@@ -109,8 +109,8 @@ class Repair:
                     is_given_up = self.gives_up_missing or one.gap_start is None  # any repair fills a log's end
                     advice = _TOO_LATE if is_given_up else _NOT_GIVEN_UP
                     self.errors.append(f"{one.finding.path}: {one.finding.problem}; {advice}")
-            explained = [one.finding for one in missing if not one.is_corruption] + verdict.rebuildable
-            losses = [one for one in verdict.findings if one not in explained]
+            explained = [one.finding for one in missing if not one.is_corruption]
+            losses = [one for one in verdict.of_kind(Kind.DAMAGE) if one not in explained]
             self.errors += [
                 f"{one.path}: {one.problem}; a repair without a backup cannot undo that" for one in losses[:1]
             ]

@@ -44,7 +44,7 @@ from ottla.server.storage.tools.rehearsal import find_absent_offsets, find_expec
 from ottla.server.storage.tools.repair import rebuild_partition, settle_files
 from ottla.server.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.server.storage.tools.survey import ExpectedLogs, StoredLog, Survey
-from ottla.server.storage.tools.verify import LOST_END, Verdict, Verifier, size_of_segments
+from ottla.server.storage.tools.verify import LOST_END, Kind, Verdict, Verifier, size_of_segments
 
 type TakeSurvey = Callable[[FileSystem, Sequence[str]], Survey]
 
@@ -153,9 +153,9 @@ class RepairFromBackup:
             self._outcome.doubts += verdict.doubts
             if log.has_crashed and self._is_behind_backup(log):
                 self._outcome.doubts.append(Finding(log.path, LOST_END))
-            if verdict.findings != verdict.rebuildable or verdict.has_torn_tail or verdict.has_lost_end:
+            if verdict.has(Kind.DAMAGE, Kind.TORN_TAIL, Kind.LOST_END):
                 self._mend_log(survey, log, verdict)
-            if verdict.findings or verdict.has_torn_tail or self._files.exists(f"{log.path}/{CORRUPT_MARKER}"):
+            if verdict.findings or verdict.has(Kind.TORN_TAIL) or self._files.exists(f"{log.path}/{CORRUPT_MARKER}"):
                 suspects.append(log.partition)
         survey = self._take_survey(self._files, self._paths)
         self._finish(survey, [log for log in survey.logs if log.partition in suspects])
@@ -193,7 +193,7 @@ class RepairFromBackup:
     def _mend_metadata(self, survey: Survey) -> bool:
         """Return whether a file was mended."""
         verdict = Verifier(survey).verify_metadata()
-        if survey.home is None or not (verdict.findings or verdict.has_torn_tail):
+        if survey.home is None or not (verdict.findings or verdict.has(Kind.TORN_TAIL)):
             return False
         path, count = survey.home.partition_path(METADATA_PARTITION), len(self._outcome.mended)
         sources = [one.partition_path(METADATA_PARTITION) for one in self._backup.directories]
@@ -303,7 +303,7 @@ class RepairFromBackup:
             end_limit=NO_FOLLOWING if is_open_ended else expectation.durable_offset,
             is_compacted=clean_offset > 0 or self._may_be_compacted(survey, log),
             clean_offset=clean_offset,
-            has_lost_end=verdict.has_lost_end,
+            has_lost_end=verdict.has(Kind.LOST_END),
         )
 
     def _may_be_compacted(self, survey: Survey, log: StoredLog) -> bool:
@@ -334,8 +334,8 @@ class RepairFromBackup:
         findings = verifier.verify_directories().findings + metadata.findings
         findings += [finding for _, verdict in verdicts for finding in verdict.findings]
         # Rebuilding a log would remove its torn tail, which this repair leaves to the start.
-        rebuilt = [(log, verdict) for log, verdict in verdicts if not verdict.has_torn_tail]
-        rebuildable = [one for _, verdict in rebuilt for one in verdict.rebuildable]
+        rebuilt = [(log, verdict) for log, verdict in verdicts if not verdict.has(Kind.TORN_TAIL)]
+        rebuildable = [one for _, verdict in rebuilt for one in verdict.of_kind(Kind.REBUILDABLE)]
         if len(findings) > len(rebuildable):
             self._outcome.remaining = survey.journals.applied + findings
             return

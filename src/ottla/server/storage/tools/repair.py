@@ -49,7 +49,7 @@ from ottla.server.storage.tools.repair_jafka import repair_jafka_segments
 from ottla.server.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.server.storage.tools.repair_segments import apply_edits, plan_edits
 from ottla.server.storage.tools.survey import StoredLog
-from ottla.server.storage.tools.verify import Verdict
+from ottla.server.storage.tools.verify import Kind, Verdict
 
 
 def repair_partition(
@@ -82,7 +82,7 @@ def repair_partition(
     if not is_dry_run:
         corrected = list(apply_edits(filesystem, verdict.corrections))
     read = read_partition(filesystem, path, skips_active_indexes=was_running)
-    found = list(dict.fromkeys(read.damage + read.derived + verdict.rebuildable))
+    found = list(dict.fromkeys(read.damage + read.derived + verdict.of_kind(Kind.REBUILDABLE)))
     if partition.topic == METADATA_TOPIC:
         found = plan_metadata_repair(filesystem, path).findings() + read.derived
         return _repair_metadata(filesystem, path, found, may_cut=cuts_metadata) if found and not is_dry_run else found

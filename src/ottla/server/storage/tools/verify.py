@@ -17,7 +17,8 @@ so that it raises no false alarm. But a repair is run because of a fault, and th
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from enum import Enum, auto
+from typing import Final, Self
 
 from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_PARTITION
@@ -53,37 +54,67 @@ from ottla.server.storage.tools.survey import StoredLog, Survey, describe_lost_l
 LOST_END: Final = "later records may be lost: the log has lost its end, and after a crash no file shows where that was"
 
 
+class Kind(Enum):
+    """What something that is wrong means for the records."""
+
+    DAMAGE = auto()
+    """A finding that may mean a loss, or that a repair cannot mend from the log alone."""
+    REBUILDABLE = auto()
+    """A finding that a repair mends from the log itself, without any loss."""
+    REMARK = auto()
+    TORN_TAIL = auto()
+    """The remark on an invalid tail."""
+    DOUBT = auto()
+    LOST_END = auto()
+    """The doubt about the end of a log that has crashed."""
+
+
 @dataclass
 class Verdict:
-    findings: list[Finding] = field(default_factory=list)
-    remarks: list[Finding] = field(default_factory=list)
-    doubts: list[Finding] = field(default_factory=list)
-    has_torn_tail: bool = False
-    """True if one of the remarks is an invalid tail."""
-    has_lost_end: bool = False
-    """True if a log has crashed, and one of the doubts is its end."""
-    rebuildable: list[Finding] = field(default_factory=list)
-    """The findings that a repair mends from the log itself, without any loss."""
+    entries: list[tuple[Kind, Finding]] = field(default_factory=list)
     corrections: list[Edit] = field(default_factory=list)
     """What a repair writes into the fields of a batch that no checksum covers."""
     unexplained_gaps: list[Loss] = field(default_factory=list)
     """The offsets that a log with a corrupt inventory lacks."""
 
+    @classmethod
+    def of_damage(cls, *findings: Finding) -> Self:
+        return cls([(Kind.DAMAGE, finding) for finding in findings])
+
+    def note(self, kind: Kind, *findings: Finding) -> None:
+        self.entries += [(kind, finding) for finding in findings]
+
+    def note_torn_tail(self, tail: Finding) -> None:
+        remark = f"ends in {tail.loses_bytes} bytes of a write that was under way; the next start removes them"
+        self.note(Kind.TORN_TAIL, Finding(tail.path, remark, tail.loses_bytes))
+
+    def excuse_as_torn(self, tail: Finding) -> None:
+        """Turn damage that was noted earlier into a remark."""
+        self.entries.remove((Kind.DAMAGE, tail))
+        self.note_torn_tail(tail)
+
     def add(self, other: Verdict) -> None:
-        self.findings += other.findings
-        self.remarks += other.remarks
-        self.doubts += other.doubts
-        self.has_torn_tail |= other.has_torn_tail
-        self.rebuildable += other.rebuildable
+        self.entries += other.entries
+        self.corrections += other.corrections
+        self.unexplained_gaps += other.unexplained_gaps
 
-    def add_rebuildable(self, finding: Finding) -> None:
-        self.findings.append(finding)
-        self.rebuildable.append(finding)
+    def of_kind(self, *kinds: Kind) -> list[Finding]:
+        return [finding for kind, finding in self.entries if kind in kinds]
 
-    def add_torn_tail(self, path: str, size_bytes: int) -> None:
-        remark = f"ends in {size_bytes} bytes of a write that was under way; the next start removes them"
-        self.remarks.append(Finding(path, remark, size_bytes))
-        self.has_torn_tail = True
+    def has(self, *kinds: Kind) -> bool:
+        return bool(self.of_kind(*kinds))
+
+    @property
+    def findings(self) -> list[Finding]:
+        return self.of_kind(Kind.DAMAGE, Kind.REBUILDABLE)
+
+    @property
+    def remarks(self) -> list[Finding]:
+        return self.of_kind(Kind.REMARK, Kind.TORN_TAIL)
+
+    @property
+    def doubts(self) -> list[Finding]:
+        return self.of_kind(Kind.DOUBT, Kind.LOST_END)
 
 
 def size_of_segments(survey: Survey) -> int:
@@ -103,7 +134,7 @@ class Verifier:
 
     def verify_all(self) -> Verdict:
         verdict = self.verify_directories()
-        verdict.findings += self.survey.journals.applied
+        verdict.note(Kind.DAMAGE, *self.survey.journals.applied)
         verdict.add(self.verify_metadata())
         for log in self.survey.logs:
             verdict.add(self.verify_log(log))
@@ -112,16 +143,19 @@ class Verifier:
     def verify_directories(self) -> Verdict:
         """Return what is wrong outside the logs, except for the journals that a repair can apply."""
         survey = self.survey
-        findings = [*survey.findings, *survey.journals.remaining, *map(describe_lost_log, survey.lost_logs)]
-        return Verdict(findings, list(survey.remarks), list(survey.doubts))
+        lost_logs = map(describe_lost_log, survey.lost_logs)
+        verdict = Verdict.of_damage(*survey.findings, *survey.journals.remaining, *lost_logs)
+        verdict.note(Kind.REMARK, *survey.remarks)
+        verdict.note(Kind.DOUBT, *survey.doubts)
+        return verdict
 
     def verify_log(self, log: StoredLog) -> Verdict:
         try:
             return self._verify_log(log)
         except KafkaStorageError as error:
-            return Verdict([Finding(log.path, str(error))])
+            return Verdict.of_damage(Finding(log.path, str(error)))
         except OSError as error:
-            return Verdict([Finding(error.filename or log.path, f"cannot be read: {error.strerror}")])
+            return Verdict.of_damage(Finding(error.filename or log.path, f"cannot be read: {error.strerror}"))
 
     def _verify_log(self, log: StoredLog) -> Verdict:
         files = self.survey.files
@@ -136,22 +170,21 @@ class Verifier:
             durable_offset=expectation.durable_offset,
             epochs=epochs,
         )
-        verdict = Verdict(found.damage + [one.finding for one in find_missing(log, expectation, found.end_offset)])
-        verdict.doubts += found.doubts
-        verdict.has_lost_end = log.has_crashed and _lacks_end(expectation, log, found)
-        if verdict.has_lost_end:
-            verdict.doubts.append(Finding(log.path, LOST_END))
+        missing = [one.finding for one in find_missing(log, expectation, found.end_offset)]
+        verdict = Verdict.of_damage(*found.damage, *missing)
+        verdict.note(Kind.DOUBT, *found.doubts)
+        if log.has_crashed and _lacks_end(expectation, log, found):
+            verdict.note(Kind.LOST_END, Finding(log.path, LOST_END))
         if found.displaced is not None:
             verdict.corrections.append(found.displaced)
-            verdict.add_rebuildable(Finding(found.displaced.path, found.displaced.reason))
+            verdict.note(Kind.REBUILDABLE, Finding(found.displaced.path, found.displaced.reason))
         _judge_inventory(verdict, files, log)
         if self.whole_segments is None:
             _judge_epochs(verdict, log, epochs)
             _judge_trim(verdict, files, log, epochs)
         if found.jafka_tail is not None and not has_only_jafka_segments(files, log.path):
             # This is only a copy for Jafka's clients, which is cut back to its index whenever it is opened.
-            verdict.findings.remove(found.jafka_tail)
-            verdict.add_torn_tail(found.jafka_tail.path, found.jafka_tail.loses_bytes)
+            verdict.excuse_as_torn(found.jafka_tail)
             found.jafka_tail = None
         # The start also truncates half a batch below the durable offset, but it then reports the log's end as lost.
         is_durable = found.tail_start is not None and found.tail_start.first_offset < expectation.durable_offset
@@ -164,16 +197,15 @@ class Verifier:
 
         opening = rehearse_opening(files, log)
         if opening.refusal is not None:
-            if verdict.findings == verdict.rebuildable:
-                verdict.findings.append(Finding(log.path, opening.refusal))
-            verdict.findings += found.derived
+            if not verdict.has(Kind.DAMAGE):
+                verdict.note(Kind.DAMAGE, Finding(log.path, opening.refusal))
+            verdict.note(Kind.DAMAGE, *found.derived)
             return verdict
-        if verdict.findings == verdict.rebuildable and _loses_batches(opening.files, found):
-            verdict.findings.append(Finding(log.path, "lacks records, so the next start sets the later ones aside"))
+        if not verdict.has(Kind.DAMAGE) and _loses_batches(opening.files, found):
+            verdict.note(Kind.DAMAGE, Finding(log.path, "lacks records, so the next start sets the later ones aside"))
         for one in tail if may_be_torn else ():
             if _size_of(opening.files, one.path) <= _size_of(expectation.files, one.path) - one.loses_bytes:
-                verdict.findings.remove(one)
-                verdict.add_torn_tail(one.path, one.loses_bytes)
+                verdict.excuse_as_torn(one)
         verdict.add(_judge_derived(found, expectation.files, opening.files))
         return verdict
 
@@ -188,18 +220,18 @@ class Verifier:
         found = read_partition(before, path, skips_active_indexes=has_crashed, whole_segments=self.whole_segments)
         if survey.metadata_refusal is not None:
             findings = plan_metadata_repair(before, path).findings() or [Finding(path, survey.metadata_refusal)]
-            return Verdict(findings + found.derived)
+            return Verdict.of_damage(*findings, *found.derived)
         verdict = _judge_derived(found, before, after)
         # Kafka notes no durable offset, so its last batch may have been acknowledged if it was written in full.
         is_complete = found.tail_start is not None and found.tail_start.is_complete_batch
         may_be_acknowledged = is_complete and not read_durable_offset(before, path, was_clean=not has_crashed)
         may_be_torn = has_crashed and not self.is_online_backup and not may_be_acknowledged
         if may_be_torn and not _loses_batches(after, found):
-            verdict.findings += plan_metadata_repair(after, path).findings()
+            verdict.note(Kind.DAMAGE, *plan_metadata_repair(after, path).findings())
             for one in found.tail:
-                verdict.add_torn_tail(one.path, one.loses_bytes)
+                verdict.note_torn_tail(one)
         else:
-            verdict.findings += plan_metadata_repair(before, path).findings()
+            verdict.note(Kind.DAMAGE, *plan_metadata_repair(before, path).findings())
         return verdict
 
 
@@ -218,22 +250,22 @@ def _judge_inventory(verdict: Verdict, files: FileSystem, log: StoredLog) -> Non
     path = f"{log.path}/{INVENTORY}"
     if not files.exists(path) or read_inventory(files, log.path) is not None:
         return
-    verdict.add_rebuildable(Finding(path, "is corrupt, so a lost segment can go unnoticed"))
+    verdict.note(Kind.REBUILDABLE, Finding(path, "is corrupt, so a lost segment can go unnoticed"))
     epochs = read_epochs(files, log.path)  # retention shortens them, so they begin where the log should
     start_offset = max(log.point.log_start_offset, epochs[0].start_offset if epochs else 0)
     verdict.unexplained_gaps = find_absent_offsets(files, log.path, start_offset)
     for gap in verdict.unexplained_gaps[:1]:
         problem = f"lacks offset {gap.start}, and only its inventory could show whether that is a loss"
-        verdict.findings.append(Finding(log.path, problem))
+        verdict.note(Kind.DAMAGE, Finding(log.path, problem))
 
 
 def _judge_epochs(verdict: Verdict, log: StoredLog, epochs: EpochCheck) -> None:
     match epochs.conflicts:
         case [only]:  # the batch or the file may be wrong, so only a repair that admits a loss makes them agree
-            verdict.findings.append(Finding(only.path, only.reason))
+            verdict.note(Kind.DAMAGE, Finding(only.path, only.reason))
             verdict.corrections.append(only)
         case [first, _] if not epochs.has_falling_epoch:  # one wrong bit changes only one batch
-            verdict.add_rebuildable(Finding(f"{log.path}/{LEADER_EPOCHS}", f"is wrong: {first.reason}"))
+            verdict.note(Kind.REBUILDABLE, Finding(f"{log.path}/{LEADER_EPOCHS}", f"is wrong: {first.reason}"))
 
 
 def _judge_trim(verdict: Verdict, files: FileSystem, log: StoredLog, epochs: EpochCheck) -> None:
@@ -244,10 +276,10 @@ def _judge_trim(verdict: Verdict, files: FileSystem, log: StoredLog, epochs: Epo
     if epochs.has_unlisted_start:
         finding = Finding(trims, f"may have lost a trim of {log.partition} to offset {offset}; if so, repeat that trim")
         # A crash can undo a trim that was not yet acknowledged. But a clean shutdown always leaves the file.
-        (verdict.doubts if log.has_crashed or files.exists(trims) else verdict.findings).append(finding)
+        verdict.note(Kind.DOUBT if log.has_crashed or files.exists(trims) else Kind.DAMAGE, finding)
     elif trim > max(offset, first_base):  # a crash right after a trim can leave that too
         advice = f"unless you asked for that trim, write {offset} in its place"
-        verdict.doubts.append(Finding(trims, f"may be wrong: it trims {log.partition} to offset {trim}; {advice}"))
+        verdict.note(Kind.DOUBT, Finding(trims, f"may be wrong: it trims {log.partition} to offset {trim}; {advice}"))
 
 
 def _loses_batches(opened: FileSystem, found: PartitionFiles) -> bool:
@@ -259,9 +291,9 @@ def _judge_derived(found: PartitionFiles, before: FileSystem, after: FileSystem)
     verdict = Verdict()
     for one in found.derived:
         if _content_of(before, one.path) == _content_of(after, one.path):
-            verdict.add_rebuildable(one)
+            verdict.note(Kind.REBUILDABLE, one)
         else:
-            verdict.remarks.append(Finding(one.path, f"{one.problem}; the next start rebuilds or removes it"))
+            verdict.note(Kind.REMARK, Finding(one.path, f"{one.problem}; the next start rebuilds or removes it"))
     return verdict
 
 
