@@ -388,23 +388,10 @@ def test_a_rollback_does_not_assume_that_missing_metadata_has_no_settings(host):
     assert find_dynamic_settings([str(host.path(SETTINGS)), "--state-dir", str(host.path("/var/lib/ottla"))]) is None
 
 
-SCRIPT_OF_0_14_0 = """\
-#!/bin/sh -e
-# Gives the broker its renewed certificate, which it loads without a restart.
-if /opt/ottla/bin/ottla host certificate --help >/dev/null 2>&1; then
-  exec /opt/ottla/bin/ottla host certificate --tls-cert '/root/ann'"'"'s/chain.pem' --tls-key /root/key.pem
-fi
-# After a rollback to a release without that command:
-echo "ottla: warning: the installed release cannot check the certificate, so it is copied unchecked" >&2
-install -m 640 -g ottla /root/key.pem /etc/ottla/privkey.pem
-"""
-
-
-@pytest.mark.parametrize("stored", [None, SCRIPT_OF_0_14_0], ids=["current", "0.14.0"])
 @pytest.mark.parametrize("is_edited", [False, True])
-def test_a_renewal_from_other_files_replaces_the_script_unless_it_was_edited(host, stored, is_edited):
+def test_a_renewal_from_other_files_replaces_the_script_unless_it_was_edited(host, is_edited):
     host(INIT)
-    script = stored or host.read(RENEWAL_SCRIPT)
+    script = host.read(RENEWAL_SCRIPT)
     host.put(RENEWAL_SCRIPT, script.replace("exec ", "systemctl reload nginx\nexec ") if is_edited else script)
     pair = issue_renewal()
     done = host(RENEW)

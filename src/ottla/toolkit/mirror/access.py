@@ -66,7 +66,7 @@ class AccessCopier:
         self._selection = selection
         self._is_dry = is_dry
         self._copied: set[int] = set()
-        """The target's record. This process remembers it too, because a broker of 0.14.0 stores none."""
+        """The target's record, as this pass has read it."""
         self._differences: list[str] = []
         self._has_read_record = False
         self.is_first_copy = False
@@ -117,21 +117,17 @@ class AccessCopier:
     async def _has_work(self, kind: str, wanted: Sized) -> bool:
         """Call this after reading the source, which may have been lost and replaced before it responded."""
         if not self._has_read_record:
-            self._copied |= await self._target.copied_access()
+            self._copied = await self._target.copied_access()
             self._has_read_record = True
         return (len(wanted) > 0 or self._is_recorded(kind)) and await self._target.count_mirrors() > 0
 
     async def _record(self, kind: str, *, wanted: Iterable[int], to_make: Iterable[int]) -> None:
         adopts = not self.is_first_copy and not self._is_recorded(kind)
         numbers = [*(wanted if adopts else to_make), self._number(kind)]  # last, in case only a part is stored
-        new = [number for number in numbers if number not in self._copied]
-        await self._target.note_copied_access(added=new)
-        self._copied.update(new)
+        await self._target.note_copied_access(added=[number for number in numbers if number not in self._copied])
 
     async def _forget(self, numbers: Iterable[int]) -> None:
-        old = set(numbers) & self._copied
-        await self._target.note_copied_access(removed=sorted(old))
-        self._copied -= old
+        await self._target.note_copied_access(removed=sorted(numbers))
 
     async def _copy_acls(self) -> None:
         wanted = await read_acls(self._source, self._selection)

@@ -23,6 +23,4 @@ def renewal_script(machine: Machine, chain: Path, key: Path) -> HostFile:
 
 def _is_generated(text: str) -> bool:
     command = _ANY_FILE.join(map(re.escape, _COMMAND.split("{}")))
-    # The stored scripts of 0.11.0 to 0.14.0 have the command in a condition. It always runs, so the rest never does.
-    in_condition = rf"if {PROGRAM} host certificate --help \S+ \S+ then\n  {command}fi\n(?s:.*)"
-    return bool(re.fullmatch(f"{re.escape(_HEADER)}(?:{command}|{in_condition})", text))
+    return bool(re.fullmatch(re.escape(_HEADER) + command, text))

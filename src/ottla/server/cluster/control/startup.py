@@ -61,7 +61,7 @@ async def rule_out_copy(services: Services, session: DatabaseSession) -> None:
             return  # brokers are running on this database
     if is_restored and silent and await has_uncommitted_objects(services, session):
         raise not_owner(services)  # the brokers went on writing, and crashed before their next claim
-    if is_restored or (claim is None and silent):  # release 0.2.0 made no claims, so its brokers may be running
+    if is_restored:
         await reprieve_inherited_objects(session)
     async with session.use() as connection:
         await connection.execute("update lease set fenced = true where id = any($1::uuid[])", silent)
