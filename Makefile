@@ -24,6 +24,13 @@ WORKERS ?= 3
 # PART=2/4 runs the second quarter of a target's tests.
 PART =
 SLOW =
+# .ci/run takes this percentage of each slower suite, besides the tests that always run (see tests/support/parts.py).
+# ONLY=sample selects what it takes, and ONLY=rest what it leaves to `make release-check`.
+SLOW_UNIT_PERCENT := 20
+CLUSTER_PERCENT := 10
+INTEROP_PERCENT := 20
+ONLY =
+share_of = $(ONLY:%=--%=$(1))
 PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10 $(PART:%=--part %)
 # Tests are selected by their marks, which docs/development.md explains.
 IN_CI := not (soak or suites)
@@ -53,7 +60,7 @@ FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
 SEED ?=
 SEED_COUNT ?= 2000
-MINUTES ?= 10
+MINUTES ?= 60
 SERVE ?=
 TESTS ?=
 STORE = database
@@ -69,7 +76,7 @@ FILES ?=
 SAMPLE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-pure-build test-install test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs site site-serve golden bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-pure-build test-install test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs site site-serve golden bench gate crash release-check soak lock clean
 
 EVERYDAY := serve|test|test-pure|lint|docs|site-serve
 DESCRIBED = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed -E 's/^/  /; s/:.*\#\# /\t/' | expand -t 22
@@ -118,7 +125,7 @@ test-all: ## compile, and run all unit tests
 test-all: SLOW = 1
 test test-all: $(INSTALLED)
 	@$(if $(SLOW),,echo "ottla: leaving out the tests that are marked slow; make test-all runs them too")
-	@$(PYTEST) -m '$(UNIT)$(if $(SLOW),, and not slow)'
+	@$(PYTEST) $(call share_of,$(SLOW_UNIT_PERCENT)) -m '$(UNIT)$(if $(SLOW),, and not slow)'
 
 test-pure: $(DEPENDENCIES) ## run all unit tests on the source, without building; TESTS selects some
 	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(or $(TESTS),-m '$(UNIT)')
@@ -202,7 +209,7 @@ interop: interop-ottla interop-kafka ## run third-party clients against the brok
 
 # Each file stays on one worker, so that its Kafka or its browser starts once. Files share a broker, so they keep their order.
 interop-ottla: $(INSTALLED) $(SITE_TOOLS) clients $(CLASS_ARCHIVE)
-	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --dist loadfile --no-loadscope-reorder --timeout 300 \
+	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --dist loadfile --no-loadscope-reorder --timeout 300 $(call share_of,$(INTEROP_PERCENT)) \
 		-m '$(IN_CI) and $(WITH_CLIENTS)' tests/server/cluster tests/interop
 
 interop-kafka: $(INSTALLED) clients $(CLASS_ARCHIVE)
@@ -211,7 +218,7 @@ interop-kafka: $(INSTALLED) clients $(CLASS_ARCHIVE)
 		tests/interop/console/test_main_flows.py
 
 test-cluster: $(INSTALLED) $(SEAWEEDFS) ## test clusters on real PostgreSQL and SeaweedFS; needs PostgreSQL, PgBouncer, curl and micromamba
-	@$(PYTEST) --timeout 300 -m '$(IN_CI) and external and not $(WITH_CLIENTS)' tests/server/cluster
+	@$(PYTEST) --timeout 300 $(call share_of,$(CLUSTER_PERCENT)) -m '$(IN_CI) and external and not $(WITH_CLIENTS)' tests/server/cluster
 
 suites: $(FRANZ_TESTS) $(LIBRDKAFKA)/tests/test-runner $(FLINK)/NumberRecords.class $(KAFKA_3)/complete
 suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run third-party clients' test suites and a Flink job on Ottla and Apache Kafka, and mirror a Kafka 3.9
@@ -281,7 +288,10 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres $(PATRONI) ## all that CI omits: installations, the image, a systemd host, tests marked soak, long crash and fuzz runs (MINUTES=10); repeats only the steps whose inputs have changed, or runs STEPS
+release-check: ## the installations, the image, a systemd host, the pure build, and the tests that the samples of .ci/run leave out; needs root
+	@.ci/release
+
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres $(PATRONI) ## all other checks, with new seeds, for MINUTES=60; begins with the step that has not passed for the longest time, or runs STEPS
 	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) MINUTES=$(MINUTES) STEPS="$(STEPS)" .ci/soak
 
 lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existing pins

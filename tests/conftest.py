@@ -9,7 +9,7 @@ from importlib.util import find_spec
 
 import pytest
 
-pytest_plugins = ["tests.support.needs", "tests.support.parts"]
+pytest_plugins = ["tests.support.needs", "tests.support.parts", "tests.support.seeds"]
 if sys.platform == "win32":
     pytest_plugins.append("tests.windows.subset")
 

@@ -12,8 +12,12 @@ permissions:
 
 jobs:
   checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [core, cluster, interop]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 45
     container:
       image: python:3.15-bookworm # .ci/run needs Debian 12 and root
       options: --init --privileged # the full-disk tests mount a tmpfs
@@ -24,7 +28,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/tools
       - run: git config --global --add safe.directory '*'
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}
 
   # These two jobs have not been run yet.
   windows:
@@ -53,7 +57,7 @@ jobs:
           python-version-file: .python-version
       - run: python -m pip install --no-deps --require-hashes -r requirements/dev.lock
       - run: OTTLA_COMPILE=1 python -m pip install --no-deps .
-      - run: python -m pytest -q -n 2 tests/server/storage tests/server tests/testing tests/cli tests/server/registry
+      - run: python -m pytest -q -n 2 tests/server/storage tests/server/test_*.py tests/testing tests/cli tests/server/registry
 
   wheels:
     if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'

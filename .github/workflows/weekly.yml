@@ -23,7 +23,11 @@ jobs:
       - uses: ./.github/actions/tools
       - run: make golden KAFKA_VERSION=newest GOLDEN=--check
 
-  soak:
+  long-checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [release-check, soak]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
@@ -36,14 +40,17 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/tools
       - run: git config --global --add safe.directory '*'
-      - run: .ci/run
+      - run: .ci/run # it also installs the programs that most tests need
       - run: >-
           apt-get install -y --no-install-recommends wine wine64 podman runc netavark aardvark-dns iptables debootstrap docker.io
           systemd-container iproute2 nftables vde-switch vde-wirefilter
-      - run: make soak
-      - if: always()
+      - run: make ${{ matrix.target }} MINUTES=240
+      # This job commits nothing. Commit the artifact's .ci/soak-passed, so that the next run begins with other steps.
+      - if: always() && matrix.target == 'soak'
         uses: actions/upload-artifact@v7
         with:
           name: soak
-          path: .cache/soak
+          path: |
+            .cache/soak
+            .ci/soak-passed
           include-hidden-files: true

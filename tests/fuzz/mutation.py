@@ -156,7 +156,7 @@ def _splice(place: float, other: bytes, other_place: float) -> Edit:
 def fuzz[T](strategy: st.SearchStrategy[T], check: Callable[[T], object]) -> None:
     """Call `check` with inputs of `strategy` until the time is over. A failure names the seed of its round."""
     end = time.monotonic() + SECONDS
-    number = random.SystemRandom().getrandbits(32)
+    number = int(os.environ.get("SEED") or random.SystemRandom().getrandbits(32))
     while True:
         run_round(strategy, check, number)
         number += 1

@@ -1,16 +1,16 @@
-"""Each test runs in CI or in the soak. The real commands of their steps collect the tests, without running them."""
+"""Each test belongs to one of the three runs. Their steps' real commands collect the tests, without running them."""
 
 import os
+import re
 import shlex
 import subprocess
-import sys
 from functools import cache
 
 import pytest
 
 from tests.support.pages import ROOT
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
+pytestmark = pytest.mark.slow
 
 PYTEST = ".venv/bin/python -m pytest"
 
@@ -37,23 +37,43 @@ def collected_by(command):
 
 
 def steps_of(script):
-    """Yield the name, the pathspecs and the collected tests of each step.
+    """Return the command of each step by its name."""
+    return dict(line.split("\t") for line in lines_of(script, PRINT_STEPS="1"))
+
+
+def run_by(script):
+    """Return the tests of all steps.
 
     Runs in other environments, such as on another Python, do not count. So no test depends on them alone.
     """
-    for line in lines_of(script, PRINT_STEPS="1"):
-        name, pathspecs, command = line.split("\t")
-        runs = [recipe for recipe in recipes_of(command) if PYTEST in recipe]
-        yield name, pathspecs.split(), set().union(*map(collected_by, runs))
+    runs = [recipe for command in steps_of(script).values() for recipe in recipes_of(command) if PYTEST in recipe]
+    return set().union(*map(collected_by, runs))
 
 
-def test_each_test_is_run_by_ci_or_by_a_soak_step_whose_input_it_is():
+@pytest.mark.soak
+@pytest.mark.timeout(1800)
+def test_each_test_is_run_by_ci_the_release_check_or_the_soak():
     """Only the suites of other projects are left, which `make suites` runs before a release."""
-    ci, soak = list(steps_of(".ci/run")), list(steps_of(recipes_of("make soak")[-1]))
-    everything = collected_by(f"{PYTEST} -m 'not suites' -o norecursedirs='.* golden'")
-    assert everything
-    assert sorted(everything.difference(*(tests for _, _, tests in ci + soak))) == []
+    ci, release, soak = map(run_by, (".ci/run", recipes_of("make release-check")[-1], recipes_of("make soak")[-1]))
+    collect_all = f"{PYTEST} -o norecursedirs='.* golden'"
+    assert ci
 
-    for name, pathspecs, tests in soak:
-        inputs = lines_of(shlex.join([sys.executable, ".ci/inputs.py", "--", *pathspecs]))
-        assert {test.partition("::")[0] for test in tests} - set(inputs) == set(), f"add these to the tests of {name}"
+    assert sorted(collected_by(f"{collect_all} -m 'not suites and not soak'") - ci - release) == []
+    assert sorted(collected_by(f"{collect_all} -m 'not suites and soak'") - release - soak) == []
+    assert sorted(ci & release) == []
+
+
+def test_the_hosted_jobs_run_all_of_ci_and_each_installs_what_it_needs():
+    workflow = (ROOT / ".github/workflows/ci.yml").read_text(encoding="utf-8")
+    parts = re.search(r"part: \[(.+)\]", workflow)[1].split(", ")
+    jobs = [steps_of(f".ci/run {part}") for part in parts]
+
+    assert {name: command for job in jobs for name, command in job.items()} == steps_of(".ci/run")
+    assert set.intersection(*map(set, jobs)) == {"tools", "dependencies", "build"}
+
+
+def test_ci_refuses_an_unknown_part():
+    assert lines_of(".ci/run core clutser 2>&1; echo $?", PRINT_STEPS="1") == [
+        "there is no part clutser; the parts are: core cluster interop",
+        "2",
+    ]

@@ -1,130 +1,113 @@
-"""The soak runs named steps, and resumes with those that have not passed with their present inputs."""
+"""The soak takes its steps in turn within its time, and records those that pass."""
 
 import os
 import shutil
 import subprocess
-import sys
 
 import pytest
 
 from tests.support.pages import ROOT
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.slow
 
+# Each step takes 20 minutes on a clock that is kept in a file.
 SCRIPT = """
 source "$(dirname "$0")/steps"
-note() { echo "$1" >>"$RAN" && eval "${DURING:-}" && [ "$1" != "$FAILING" ]; }
-steps() { for step in beside first second; do $1 $step tests/$step note $step ${ARGUMENT:-}; done; }
-source .ci/resumable
-run_steps "$KEPT" beside
+source .ci/rotation
+now() { cat "$CLOCK"; }
+work() { echo "$1 $SEED" >>"$RAN" && echo $(($(now) + 1200)) >"$CLOCK" && [ "$1" != "${FAILING:-}" ]; }
+for each in one one-more two three; do step $each work $each; done
+run_steps
 """
-FILES = {
-    ".ci/soak": SCRIPT,
-    ".gitignore": "ignored",
-    "src/broker.py": "",
-    "docs/guide.md": "",
-    "docs/cluster/backup.md": "",
-    "docs/unread.md": "",
-    "tests/helpers.py": "PAGE = ROOT / 'docs/cluster' / 'backup.md'",
-    "tests/beside/test_it.py": "",
-    "tests/first/test_it.py": "PAGE = ROOT / 'docs/guide.md'",
-    "tests/second/test_it.py": "from tests import helpers",
-}
-COMMIT = "git add . && git -c user.name=t -c user.email=t@example.com commit -qm t"
-ALL = ["beside", "first", "second"]
+ALL = ["one", "one-more", "two", "three"]
 
 
-def write(project, files):
-    for name, text in files.items():
-        (project / name).parent.mkdir(parents=True, exist_ok=True)
-        (project / name).write_text(text)
+class Project:
+    def __init__(self, folder):
+        self.folder = folder
+
+    def git(self, *arguments):
+        command = ["git", "-c", "user.name=t", "-c", "user.email=t@example.com", *arguments]
+        return subprocess.check_output(command, cwd=self.folder, text=True).strip()
+
+    def commit(self):
+        self.git("add", ".")
+        self.git("commit", "-qm", "t")
+        return self.git("rev-parse", "--short=8", "HEAD")
+
+    def soak(self, minutes=600, **variables):
+        """Return the exit code and the steps that ran."""
+        ran = self.folder.with_name("ran")
+        ran.write_text("")
+        variables |= {"MINUTES": str(minutes), "RAN": str(ran), "CLOCK": str(self.folder.with_name("clock"))}
+        environment = {"PATH": os.environ["PATH"]} | variables
+        done = subprocess.run(["bash", self.folder / ".ci/soak"], env=environment, check=False)
+        seed_by_step = [line.split() for line in ran.read_text().splitlines()]
+        self.seeds = {seed for _, seed in seed_by_step}
+        return done.returncode, [step for step, _ in seed_by_step]
+
+    def recorded_commits(self):
+        lines = (self.folder / ".ci/soak-passed").read_text().splitlines()
+        return {step: commit for step, _, commit, *_ in map(str.split, lines)}
 
 
 @pytest.fixture
 def project(tmp_path):
-    shutil.copytree(ROOT / ".ci", tmp_path / "project/.ci")
-    write(tmp_path / "project", FILES)
-    subprocess.run(f"git init -q && {COMMIT}", shell=True, cwd=tmp_path / "project", check=True)
-    return tmp_path / "project"
+    project = Project(tmp_path / "project")
+    shutil.copytree(ROOT / ".ci", project.folder / ".ci")
+    for name, text in {".ci/soak": SCRIPT, ".ci/soak-passed": "", ".gitignore": ".cache", "../clock": "0"}.items():
+        (project.folder / name).write_text(text)
+    project.git("init", "-q")
+    project.commit()
+    return project
 
 
-def soak(project, steps="", failing="", **variables):
-    """Return the exit code and the steps that ran."""
-    ran = project.with_name("ran")
-    ran.write_text("")
-    variables |= {"STEPS": steps, "FAILING": failing, "RAN": str(ran), "KEPT": str(project.with_name("kept"))}
-    environment = os.environ | variables | {"PYTHON": sys.executable}
-    done = subprocess.run(["bash", project / ".ci/soak"], env=environment, check=False)
-    return done.returncode, sorted(ran.read_text().split())
+def test_no_step_starts_after_the_time_is_up(project, capfd):
+    assert project.soak(minutes=21) == (0, ["one", "one-more"])
+    assert "Not started: two three" in capfd.readouterr().out
+    assert project.soak(minutes=0) == (0, [])
 
 
-def inputs(project, *options):
-    return subprocess.check_output([sys.executable, "-IS", ".ci/inputs.py", *options], cwd=project).decode().split()
+def test_a_run_begins_with_the_step_that_has_not_passed_for_the_longest_time(project):
+    assert project.soak(minutes=60) == (0, ["one", "one-more", "two"])
+    assert project.soak(minutes=40) == (0, ["three", "one"])
+    assert project.soak() == (0, ["one-more", "two", "three", "one"])
 
 
-@pytest.mark.parametrize("failing", ["first", "beside"])
-def test_a_second_run_repeats_only_what_failed(project, failing):
-    assert soak(project, failing=failing) == (1, ALL)
-    assert soak(project) == (0, [failing])
-    assert soak(project) == (0, [])
+def test_a_fresh_clone_goes_on_where_the_last_run_stopped(project, tmp_path):
+    project.soak(minutes=40)
+    project.commit()
+    project.git("clone", "-q", ".", tmp_path / "clone")
+    assert Project(tmp_path / "clone").soak(minutes=40) == (0, ["two", "three"])
 
 
-def test_named_steps_run_alone_and_again(project):
-    assert soak(project, "second") == soak(project, "second") == (0, ["second"])
-    assert soak(project, "list") == (0, [])
-    assert soak(project, "first secnod") == (2, [])
-    assert soak(project) == (0, ["beside", "first"])
+def test_a_failed_step_stops_no_other_and_comes_first_in_the_next_run(project):
+    assert project.soak(FAILING="two") == (1, ALL)
+    assert "two" not in project.recorded_commits()
+    assert project.soak(minutes=1) == (0, ["two"])
 
 
-def test_a_commit_voids_only_the_steps_that_read_its_files(project):
-    soak(project)
-    subprocess.run(f"echo more | tee docs/guide.md docs/unread.md && {COMMIT}", shell=True, cwd=project, check=True)
-    assert soak(project) == (0, ["first"])
+def test_the_record_names_the_tested_commit_and_admits_uncommitted_changes(project):
+    commit = project.git("rev-parse", "--short=8", "HEAD")
+    project.soak(STEPS="one")
+    project.soak(STEPS="two")  # the record itself has changed by now
+    (project.folder / "broker.py").touch()
+    project.soak(STEPS="three")
+    assert project.recorded_commits() == {"one": commit, "two": commit, "three": f"{commit}-dirty"}
 
 
-@pytest.mark.parametrize("variable", ["ARGUMENT", "OTTLA_ANYTHING", "PYTEST_ADDOPTS", "PART"])
-def test_a_result_does_not_count_for_another_command(project, variable):
-    soak(project)
-    assert soak(project, **{variable: "1"}) == (0, ALL)
+def test_named_steps_run_alone(project):
+    assert project.soak(STEPS="three one") == (0, ["three", "one"])
+    assert project.soak(STEPS="list") == (0, [])
+    assert project.soak(STEPS="one tow") == (2, [])
 
 
-def test_an_edit_during_a_step_voids_its_result(project):
-    assert soak(project, "first", DURING="echo more >docs/guide.md") == (1, ["first"])
-    assert soak(project) == (0, ALL)
+def test_each_run_takes_a_new_seed_and_prints_it(project, capfd):
+    project.soak()
+    (seed,) = project.seeds
+    assert f"SEED={seed}" in capfd.readouterr().out
 
-
-def test_an_edit_of_the_source_also_voids_the_later_steps_since_they_test_the_earlier_build(project):
-    assert soak(project, "first second", DURING='[ "$1" = second ] || echo more >src/broker.py')[0] == 1
-    assert soak(project) == (0, ALL)
-
-
-def test_a_run_fails_if_an_edit_voids_one_of_its_earlier_results(project):
-    assert soak(project, "first second", DURING='[ "$1" = first ] || echo more >docs/guide.md')[0] == 1
-
-
-@pytest.mark.parametrize(
-    ("edit", "voided"),
-    [
-        ("echo more >docs/unread.md; touch docs/new.md ignored src/broker.py", []),
-        ("echo more >docs/cluster/backup.md", ["second"]),
-        ("rm docs/guide.md", ["first"]),
-        ("echo more >tests/first/test_it.py", ["first"]),
-        ("touch tests/second/test_new.py", ["second"]),
-        ("echo more >>tests/helpers.py", ["first", "second"]),
-        ("echo more >src/broker.py", ["first", "second"]),
-        ("chmod +x src/broker.py", ["first", "second"]),
-        ("mv src/broker.py src/other.py", ["first", "second"]),
-        ("touch unknown.md", ["first", "second"]),
-        ("touch docs/unknown.txt", ["first", "second"]),
-    ],
-)
-def test_any_file_is_an_input_except_pages_and_tests_that_a_step_does_not_read(project, edit, voided):
-    before = {step: inputs(project, "--digest", f"tests/{step}") for step in ("first", "second")}
-    subprocess.run(edit, shell=True, cwd=project, check=True)
-    assert [step for step in before if inputs(project, "--digest", f"tests/{step}") != before[step]] == voided
-
-
-@pytest.mark.parametrize("code", ["DOCS.rglob('*.md')", "DOCS / f'{name}.md'", "page.with_suffix('.md')"])
-def test_a_computed_name_makes_every_page_an_input(project, code):
-    write(project, {"tests/first/test_it.py": code})
-    assert "docs/unread.md" in inputs(project, "tests/first")
+    project.soak()
+    assert project.seeds != {seed}
+    project.soak(SEED=seed)
+    assert project.seeds == {seed}

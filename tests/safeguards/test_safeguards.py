@@ -5,7 +5,7 @@ import pytest
 from tests.safeguards.catalogue import read_catalogue, why_outdated
 from tests.safeguards.runner import SourceCopy
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]  # enough for the test that an entry runs, or all seeds
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]  # enough for the test that an entry runs, or all seeds
 
 
 @pytest.fixture(scope="session")

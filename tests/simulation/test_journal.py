@@ -54,8 +54,9 @@ def test_acknowledged_records_survive_power_cuts(seed):
 
 
 @pytest.mark.soak
-def test_many_seeds():
-    for seed in range(3, 500):
+@pytest.mark.parametrize("seeds", [range(3, 500)], ids=str)
+def test_many_seeds(seeds):
+    for seed in seeds:
         simulate(seed)
 
 

@@ -19,6 +19,11 @@ from ottla.testing.cluster import broker_in_thread
 
 pytestmark = pytest.mark.slow
 
+ROOT = Path(__file__).parents[3]
+SERVER_TESTS = sorted(
+    ROOT.glob("tests/server/test_*.py")
+)  # without the folders, which hold most of the project's tests
+
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulation runs on Linux")
 @pytest.mark.parametrize(
@@ -29,7 +34,7 @@ pytestmark = pytest.mark.slow
             marks=pytest.mark.timeout(600),
         ),
         pytest.param(
-            ["tests/server/storage", "tests/server", "tests/server/engines", "tests/test_commitlog.py"],
+            ["tests/server/storage", *SERVER_TESTS, "tests/server/engines", "tests/test_commitlog.py"],
             marks=pytest.mark.soak,
         ),
     ],
@@ -37,7 +42,7 @@ pytestmark = pytest.mark.slow
 )
 def test_storage_and_server_work_on_macos(paths):
     command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.macos", "-p", "no:cacheprovider", *paths]
-    result = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
 
 
