@@ -6,6 +6,7 @@ import subprocess
 import sys
 from contextlib import nullcontext, suppress
 
+import anyio
 import pytest
 
 from ottla.client import Admin, Consumer, Producer, ProducerSettings, sync
@@ -131,6 +132,32 @@ async def test_a_cancelled_close_explains_its_wait_and_reports_the_records_that_
     await restart_after(script, 0)
 
 
+@pytest.mark.parametrize("is_cancelled_in_block", [True, False], ids=["in the block", "in the close"])
+def test_a_close_in_a_cancelled_anyio_scope_is_not_woken_in_each_turn(ottla_broker, is_cancelled_in_block):
+    async def main():
+        loop = asyncio.get_running_loop()
+        with anyio.CancelScope() as scope:
+            async with Producer(ottla_broker.address) as producer:
+                await producer.enqueue("t", b"buffered")
+                loop.call_soon(scope.cancel)
+                if is_cancelled_in_block:
+                    await anyio.sleep_forever()
+        return scope.cancelled_caught, producer.delivered_count
+
+    class CountingTask(asyncio.Task):
+        def cancel(self, msg=None):
+            cancellations.append(msg)
+            return super().cancel(msg)
+
+    async def in_counting_task():
+        return await CountingTask(main())
+
+    cancellations = []
+    ottla_broker.faults.delay("Produce", 0.2)
+    assert asyncio.run(in_counting_task()) == (True, 1)
+    assert len(cancellations) < 10
+
+
 def test_a_timeout_around_a_slow_close_is_raised_once_all_records_are_delivered():
     cluster = ScriptedCluster()
     cluster.reply(ApiKey.PRODUCE, *[throttle(6_000)] * 5)
@@ -239,7 +266,40 @@ async def test_a_block_delivers_its_buffer_if_an_override_of_close_is_cancelled(
     assert (restarting.done(), producer.delivered_count) == (True, 3)
 
 
+class Shared(Producer):
+    async def close(self):
+        """Others still use it."""
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@staged
+async def test_a_block_flushes_a_producer_that_an_override_of_close_leaves_open(script, is_cancelled):
+    await script.fill("t", 0)
+    producer = Shared(PLAIN_ADDRESS, clock=script.loop)
+    with pytest.raises(TimeoutError) if is_cancelled else nullcontext():
+        async with asyncio.timeout(5 if is_cancelled else None), producer:
+            await buffer_in_an_outage(script, producer)
+            restarting = asyncio.create_task(restart_after(script, 40))
+    assert (restarting.done(), producer.delivered_count) == (True, 2)
+    assert (await producer.send("t", b"still open")).offset == 2
+    await Producer.close(producer)
+
+
 # ---- real threads and signals
+
+
+@pytest.mark.parametrize("kind", [sync.Producer, sync.LazyProducer])
+def test_a_blocking_block_flushes_a_producer_that_an_override_of_close_leaves_open(ottla_broker, kind):
+    class Shared(kind):
+        def close(self):
+            """Others still use it."""
+
+    with Shared(ottla_broker.address, settings=ProducerSettings(linger_ms=50_000)) as producer:
+        producer.enqueue("t", b"buffered")
+    assert producer.delivered_count == 1
+    producer.send("t", b"still open")
+    assert producer.delivered_count == 2
+    kind.close(producer)
 
 
 @pytest.mark.parametrize("kind", [sync.Producer, sync.LazyProducer])

@@ -378,6 +378,7 @@ def test_a_single_record_that_is_too_large_fails_alone(is_idempotent: bool) -> N
                 "MessageTooLarge",
                 "RecordMetadata",
             ]
+            assert str(found[2]) == "t-0: a batch of 1070 bytes is too large for the topic's max.message.bytes"
 
     cluster.run(work)
 

@@ -11,7 +11,7 @@ import pytest
 from ottla.client import ClusterSettings, ProducerSettings, sync
 from ottla.client.errors import BufferFull, ClientClosed
 from ottla.client.runtime import loop_thread
-from ottla.errors import MessageTooLarge
+from ottla.errors import MessageTooLarge, UnknownTopicOrPartition
 from tests.support.polling import wait_until
 
 
@@ -89,6 +89,43 @@ def test_a_failed_call_takes_only_its_own_values_with_it_and_is_raised_once(ottl
         with pytest.raises(MessageTooLarge):
             producer.send_many("t", source())
     assert (values(ottla_broker), producer.failed_count) == ([b"kept"] * 2000, 2001)
+
+
+def test_a_value_that_is_read_while_an_earlier_one_fails_is_not_stored(ottla_broker):
+    ottla_broker.create_topic("t")
+    with opened(ottla_broker, max_request_size=1000) as producer:
+
+        def source():
+            yield from (b"first", bytes(100_000))
+            wait_until(lambda: producer.failed_count)
+            yield b"late"
+
+        with pytest.raises(MessageTooLarge):
+            producer.send_many("t", source())
+    assert values(ottla_broker) == [b"first"]
+
+
+def test_an_enqueued_record_gets_its_own_lookup_behind_the_value_of_a_failed_call(ottla_broker):
+    may_continue = threading.Event()
+    with opened(ottla_broker, max_block_ms=1000) as producer:
+
+        def source():
+            yield b"first"
+            wait_until(lambda: producer.failed_count)
+            ottla_broker.create_topic("t")
+            producer._loop._loop.call_soon_threadsafe(may_continue.wait)  # so the loop takes the next two together
+            yield b"late"
+
+        with ThreadPoolExecutor() as pool:
+            load = pool.submit(producer.send_many, "t", source())
+            try:
+                wait_until(lambda: producer.failed_count and producer._inbox.records)
+                producer.enqueue("t", b"kept")
+            finally:
+                may_continue.set()
+            with pytest.raises(UnknownTopicOrPartition):
+                load.result()
+    assert values(ottla_broker) == [b"kept"]
 
 
 def test_a_bulk_load_for_a_missing_topic_delays_no_other_topic(ottla_broker):

@@ -5,6 +5,7 @@ import itertools
 import json
 import threading
 
+import pydantic
 import pytest
 
 from ottla.client import Producer, ProducerSettings, sync
@@ -142,7 +143,7 @@ def test_records_are_followed_through_the_split_of_their_batch(ottla_broker, sen
     ottla_broker.create_topic("t", configs={"max.message.bytes": "1000"})
     assert send_many([bytes(300)] * 20) == 20
     assert len(values_of(ottla_broker)) == 20
-    with pytest.raises(MessageTooLarge) as raised:
+    with pytest.raises(MessageTooLarge, match=r"t-0: a batch of 2070 bytes .* max\.message\.bytes") as raised:
         send_many([bytes(300)] * 5 + [bytes(2000)])
     assert raised.value.__context__ is None
 
@@ -166,6 +167,30 @@ def test_arguments_that_would_be_misread_are_refused(ottla_broker, arguments):
             producer.send_many("t", **arguments)
         with pytest.raises(TypeError, match="expected"):
             producer.call(lambda it: it.send_many("t", **arguments))
+
+
+class Order(pydantic.BaseModel):
+    item: str
+
+
+class Orders(pydantic.RootModel[list[str]]):
+    def __iter__(self):
+        return iter(self.root)
+
+
+@pytest.mark.parametrize("library", ["pandas", "polars", "pydantic"])
+def test_a_frame_or_model_is_refused_instead_of_stored_as_its_columns(ottla_broker, library):
+    values = Order(item="tea") if library == "pydantic" else pytest.importorskip(library).DataFrame({"item": ["tea"]})
+    with sync.Producer(ottla_broker.address, value_serializer=str) as producer:
+        with pytest.raises(TypeError, match="expected"):
+            producer.send_many("t", values)
+        with pytest.raises(TypeError, match="expected"):
+            producer.call(lambda it: it.send_many("t", values))
+
+
+def test_a_model_that_iterates_over_its_items_is_accepted(ottla_broker, send_many):
+    send_many(Orders(["tea", "cake"]))
+    assert values_of(ottla_broker) == [b"tea", b"cake"]
 
 
 def test_another_records_failure_is_left_to_flush(ottla_broker):

@@ -6,11 +6,15 @@ up would discard records that the application has handed over.
 
 So the work of a close has a task of its own, and the close raises a cancellation only when that work is done. Meanwhile
 it logs what it is waiting for, because a supervisor may kill the process before then.
+
+AnyIO, on which FastAPI runs, cancels a task again in every turn of the loop until the task leaves the cancelled scope.
+That would make the wait a busy loop, so after the first cancellation the close shields itself from AnyIO.
 """
 
 import asyncio
+import sys
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from typing import Any, Protocol
 
 from ottla.client.network.wait_notice import WaitNotice
@@ -22,7 +26,7 @@ _log = client_logger(__name__)
 
 
 class Closing:
-    """One call of `close`. It collects what happens, and leaves the raising to its caller."""
+    """One call of `close`, or the flush that replaces it. It collects what happens, and raises only at the end."""
 
     def __init__(self, notice: WaitNotice) -> None:
         self.cancellation: asyncio.CancelledError | None = None
@@ -37,7 +41,8 @@ class Closing:
     def putting_off_cancellation(self) -> Iterator[None]:
         """Note a cancellation of the block, instead of raising it."""
         try:
-            yield
+            with nullcontext() if self.cancellation is None else _anyio_shield():
+                yield
         except asyncio.CancelledError as cancellation:
             self.cancellation = self.cancellation or cancellation
 
@@ -66,6 +71,22 @@ class Closing:
             task.result()
         except KafkaError as failure:
             self.failure = failure
+
+    def raise_outcome(self, lost_count: int) -> None:
+        """Raise the cancellation that has been put off, or else the error of the work."""
+        if self.cancellation is not None:
+            report_loss(self.cancellation, self.failure, lost_count)
+            raise self.cancellation
+        if self.failure is not None:
+            raise self.failure
+
+
+def _anyio_shield() -> AbstractContextManager[object]:
+    """Return a block that AnyIO's scopes do not cancel. No such scope can exist until AnyIO has loaded its backend."""
+    if "anyio._backends._asyncio" not in sys.modules:
+        return nullcontext()
+    shield: AbstractContextManager[object] = sys.modules["anyio"].CancelScope(shield=True)
+    return shield
 
 
 class _AnyProducer(Protocol):

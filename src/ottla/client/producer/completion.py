@@ -19,7 +19,7 @@ from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.refusals import Refusals
 from ottla.client.producer.verdict import Cause, FailureVerdict, cause_of
 from ottla.common.protocol.messages.produce import BatchIndexAndErrorMessage
-from ottla.errors import InvalidRecord, KafkaError, OutOfOrderSequenceNumber
+from ottla.errors import InvalidRecord, KafkaError, MessageTooLarge, OutOfOrderSequenceNumber
 from ottla.model import NO_OFFSET
 
 
@@ -198,6 +198,14 @@ def errors_of_records(
     """
     kind = type(error) if len(rows) == 1 else InvalidRecord
     return {row.batch_index: kind(f"{batch.queue.partition}: {row.batch_index_error_message or error}") for row in rows}
+
+
+def too_large(batch: ProducerBatch, error: KafkaError) -> KafkaError:
+    """Return the error for a batch that cannot be split. A broker's response need not give the size or the setting."""
+    if batch.data is None:  # it has expired in flight, so no one sees this error
+        return error
+    reason = "" if error.message is None else f" ({error.message})"
+    return MessageTooLarge(f"a batch of {len(batch.data)} bytes is too large for the topic's max.message.bytes{reason}")
 
 
 def refused_with(batch: ProducerBatch, refused: Mapping[int, KafkaError]) -> KafkaError:

@@ -10,7 +10,7 @@ request dominates in Python.
 
 import asyncio
 import sys
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
@@ -35,7 +35,7 @@ from ottla.client.network.wait_notice import WaitNotice
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import ProducerBatch
-from ottla.client.producer.closing import Closing, giving_way_to, report_loss
+from ottla.client.producer.closing import Closing, giving_way_to
 from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.failures import Failures, first_unreported
 from ottla.client.producer.idempotence import Sequencing
@@ -66,6 +66,14 @@ MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
 MIN_LOOKUP_SECONDS: Final = 5.0
 """How long a lookup may wait for a silent broker if `max_block_ms` is shorter, so that a first send can succeed."""
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
+
+_NOT_ITERABLE_BY_ROWS: Final = (
+    ("pandas", "DataFrame", 'its rows, such as `frame.to_dict("records")`'),
+    ("polars", "DataFrame", "its rows, such as `frame.iter_rows(named=True)`"),
+    ("pydantic.main", "BaseModel", "a list of values; use `send` for a single one"),
+    ("pydantic.v1.main", "BaseModel", "a list of values; use `send` for a single one"),
+)
+"""The module and name of each class, and what to pass instead. None is imported: a program with such a value has it."""
 
 _WITHOUT_TRANSACTION: Final = nullcontext(0)
 _WITHOUT_SPAN: Final = nullcontext()
@@ -133,7 +141,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
     """Sends records to any Kafka-compatible cluster. Tasks on one event loop may share it.
 
     Leaving an `async with` block calls `close`. If an exception or a cancellation has ended the block, it is raised
-    after the close, and an error of the close is only logged.
+    after the close, and an error of the close is only logged. If a subclass's `close` leaves the producer open, the
+    block flushes instead.
 
     Type checkers infer the types of keys and values from the serializers, as in `Producer[str, Order]`.
 
@@ -264,15 +273,10 @@ class Producer(Generic[SentKeyT, SentValueT]):
         with closing.putting_off_cancellation():
             await self.abandon()
 
-        failure = closing.failure
         if closing.has_timed_out:
             self._failures.take_error()  # `abandon` has logged these, and the end of a block must not raise them again
-            failure = DeliveryExpired(f"the producer was closed after waiting {limit_ms} ms for {awaited}")
-        if closing.cancellation is not None:
-            report_loss(closing.cancellation, failure, self.failed_count - failed_before)
-            raise closing.cancellation
-        if failure is not None:
-            raise failure
+            closing.failure = DeliveryExpired(f"the producer was closed after waiting {limit_ms} ms for {awaited}")
+        closing.raise_outcome(self.failed_count - failed_before)
 
     async def _deliver_or_abort(self) -> None:
         """The work of a close. If it is cancelled, another call continues it."""
@@ -320,6 +324,10 @@ class Producer(Generic[SentKeyT, SentValueT]):
                 with giving_way_to(failure, self):
                     await Producer.close(self)
                 raise
+            if not self._cluster.is_closed:  # a subclass keeps it open, perhaps to share it
+                failed_before, closing = self.failed_count, Closing(self._wait_notice)
+                await closing.wait_for(self.flush, None)
+                closing.raise_outcome(self.failed_count - failed_before)
 
     def __del__(self) -> None:
         if (at_exit := getattr(self, "_at_exit", None)) is not None:  # unless the constructor has raised
@@ -470,12 +478,12 @@ class Producer(Generic[SentKeyT, SentValueT]):
 
         Raises:
             KafkaError: A record failed. Records that were already on their way may have been stored after it.
-            TypeError: `values` is a single string, bytes object or dict.
+            TypeError: `values` is a single string, bytes object, dict, data frame or Pydantic model.
             Exception: `values`, `key` or a serializer has raised it. The earlier records are still delivered.
         """
         topic, pairs = check_bulk_arguments(topic, values, key, headers)
         self._cluster.check_loop()
-        source = iter(()) if isinstance(values, AsyncIterable) else iter(values)
+        source = iter(()) if isinstance(values, AsyncIterable) else iterate_values(values)
         with self._send_span(topic) as span:
             run = ValueRun(self._router, topic, source, key, pairs)
             try:
@@ -821,6 +829,15 @@ def check_bulk_arguments(topic: object, values: object, key: object, headers: He
         raise wrong_type("key", key, 'a function that returns the key for a value, such as `lambda value: "kitchen"`')
     name: str = conform("topic", topic, str)
     return name, as_headers(headers) if headers else ()
+
+
+def iterate_values(values: Iterable[Any]) -> Iterator[Any]:
+    """Return the iterator for `send_many`, unless it would yield columns or fields. A subclass may define its own."""
+    for module, name, expected in _NOT_ITERABLE_BY_ROWS:
+        kind = getattr(sys.modules.get(module), name, None)
+        if isinstance(kind, type) and isinstance(values, kind) and type(values).__iter__ is kind.__iter__:
+            raise wrong_type("values", values, expected)
+    return iter(values)
 
 
 async def partition_count(producer: Producer, topic: str) -> int:

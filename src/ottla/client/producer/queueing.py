@@ -229,7 +229,8 @@ class QueueingProducer(Producer):
                     self._note_left(backlog, [record])
             except Exception as error:
                 count = 1
-                if self._router.queues_of(record.topic) is None:
+                follows_failure = record.owner is not None and error is record.owner.error
+                if self._router.queues_of(record.topic) is None and not follows_failure:
                     # The lookup has failed. Records that came late in it, as after a freeze, get one of their own.
                     halfway = (began + loop.time()) / 2
                     count = max(1, sum(waiting.waiting_since <= halfway for waiting in backlog))

@@ -20,7 +20,7 @@ from ottla.client.network.metadata import BrokerAddress
 from ottla.client.network.retry import REFUSED_LOGIN
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
-from ottla.client.producer.completion import BatchCompletion, errors_of_records, refused_with
+from ottla.client.producer.completion import BatchCompletion, errors_of_records, refused_with, too_large
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.readiness import Readiness
 from ottla.common.protocol.apis import ApiKey
@@ -335,6 +335,8 @@ class Sender:
             self._completion.succeed(batch, NO_OFFSET)  # the broker no longer knows the original offset
         elif isinstance(error, MessageTooLarge) and batch.count > 1 and not batch.done.done():
             self._completion.split(batch)
+        elif isinstance(error, MessageTooLarge):
+            self._completion.fail(batch, too_large(batch, error))
         elif row.record_errors:
             refused = errors_of_records(batch, error, row.record_errors)
             self._completion.fail(batch, refused_with(batch, refused), record_errors=refused)

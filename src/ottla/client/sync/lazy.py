@@ -94,6 +94,9 @@ class LazyProducer(Producer[SentKeyT, SentValueT]):
         attempt = self._attempts.get(_getpid())
         return None if attempt is None else attempt.producer
 
+    def _is_open(self) -> bool:
+        return self._existing() is not None
+
     def _connected(self) -> Producer:
         if (producer := self._existing()) is not None:
             return producer

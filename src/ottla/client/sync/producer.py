@@ -18,7 +18,7 @@ from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
 from ottla.client.producer.closing import giving_way_to
-from ottla.client.producer.producer import ProducerSettings, check_bulk_arguments
+from ottla.client.producer.producer import ProducerSettings, check_bulk_arguments, iterate_values
 from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.results import RecordMetadata, Written
 from ottla.client.producer.router import OutgoingRecord
@@ -232,7 +232,7 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         topic, pairs = check_bulk_arguments(topic, values, key, headers)
         self._loop.check_usable()
         with self._target._send_span(topic) as span:
-            run = ValueRun(self._target.router, topic, iter(values), key, pairs)
+            run = ValueRun(self._target.router, topic, iterate_values(values), key, pairs)
             self._prepare(topic, key, ANY_VALUE)
             try:
                 while self._inbox.put_values(run, None if self._is_simple else self._complete):
@@ -325,6 +325,11 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
                 with giving_way_to(failure, self):
                     self._own_close()
                 raise
+            if self._is_open():  # a subclass keeps it open, perhaps to share it
+                self.flush()
+
+    def _is_open(self) -> bool:
+        return self._loop.is_alive and not self._inbox.is_closed
 
 
 async def _inside(notice: AbstractContextManager[None], work: Callable[[], Awaitable[None]]) -> None:
