@@ -156,6 +156,15 @@ def test_totals_are_found_although_a_column_has_only_one_number(load):
     assert "--skip-footer 1" in load("item,sold,returned\ntea,5,\ncake,1,2\npie,9,\nNet,15,2\n")[0].err
 
 
+@pytest.mark.parametrize("chunk_bytes", [1, 1000])
+@pytest.mark.parametrize("label", ["", " ", "All shops", "ALL (3)"])
+def test_one_sum_of_three_rows_is_a_total_if_it_has_no_name_or_begins_with_all(load, monkeypatch, label, chunk_bytes):
+    monkeypatch.setattr(input_lines, "CHUNK_BYTES", chunk_bytes)
+    monkeypatch.setattr(csv_input, "SAMPLE_ROWS", 3)
+    result, rows = load(f"shop,sales\nnorth,12\nsouth,21\neast,9\n{label},42\n")
+    assert (result.code, rows, "add --skip-footer 1" in result.err) == (1, [], True)
+
+
 def test_totals_above_a_skipped_footer_are_still_found(load):
     text = SALES + ",Total,12,0\nExported on Monday\n"
     assert "use --skip-footer" in load(text)[0].err
@@ -192,6 +201,13 @@ def test_a_footer_that_is_longer_than_the_table_is_refused(load, count):
         "user,scope,level\nann,read,1\neve,write,1\nbob,all,1\n",
         "team,goals\nAjax,3\nBrest,7\nAll Stars,10\n",
         "team,goals\nAjax,3\nBrest,7\nSummer XI,10\n",
+        "shop,sales\nnorth,12\nsouth,21\n,33\n",
+        "shop,sales\nnorth,12\nsouth,21\neast,9\nAllendale,42\n",
+        "shop,sales\nnorth,12\nsouth,21\neast,9\nAll Saints,21\n",
+        "shop,sales,staff\nnorth,12,1\nsouth,21,5\neast,9,2\nAll Saints,42,3\n",
+        "shop,sales\nnorth,12\n,21\neast,9\n,42\n",
+        "shop,sales\n,12\nsouth,21\neast,9\nwest,1\nport,5\n,48\n",
+        "age,visits\n31,12\n58,21\n44,9\n,42\n",
         "company,stations,staff\nShell,3,9\nBP,7,4\nTotal Energies,10,8\n",
         "company,stations,closed\nShell,3,0\nBP,7,0\nTotal Energies,10,8\n",
         "id,count,rest\n1,1,5\n2,2,6\n3,3,\n",

@@ -5,9 +5,12 @@ is, the more sums the row needs:
 
 * If a cell is just a word such as `Total`, one number must be the sum of at least two rows.
 * If a cell begins with such a word, as `Total sales` does, every number must be a sum.
-* Without a label, the row needs at least two numbers, each of which is the sum of at least three rows.
+* If the first cell begins with `all`, as `All shops` does, or is the only empty cell in a column of text, every number
+  must be the sum of at least three rows.
+* Without any label, the row needs at least two numbers. Each must be a sum, and one the sum of at least three rows.
 
-Below subtotals, a total is half of the sum. That counts only with a label, because small numbers often add up so.
+Below subtotals, a total is half of the sum. That counts only with a word such as `Total`, because small numbers often
+add up so.
 """
 
 import math
@@ -23,6 +26,7 @@ _LABEL: Final = re.compile(
     r"|toplam|yhteensä|összesen|итого|всего|合计|总计|合計|총계|합계):?"
 )
 _START_OF_LABEL: Final = re.compile(rf"(?i)(?!all){_LABEL.pattern.removeprefix('(?i)')}\b")
+_ALL: Final = re.compile(r"(?i)all\b")
 _AMOUNT: Final = re.compile(r"([-−(]?)\+?[€$£¥]?\s?(-?[.,]?\d[\d.,'\s]*?)\s?([€$£¥%]|[A-Z]{3})?\)?")
 """Such as `5 EUR`, or `($5)`, which is how accountants write -5."""
 _MAX_WORDS: Final = 50
@@ -46,12 +50,14 @@ class Totals:
     def __init__(self, width: int) -> None:
         self._sums = [dict.fromkeys(DECIMAL_MARKS, _Sum()) for _ in range(width)]
         self._count = 0
+        self._has_empty_first_cell = False
         self._latest: list[Sequence[str]] = []  # not in the sums yet, because adding one wide row at a time is slow
 
     def add(self, columns: Sequence[Sequence[str]]) -> None:
         """Add rows, which are given as columns."""
         self._sums = [self._sums_with(index, cells) for index, cells in enumerate(columns)]
         self._count += len(columns[0])
+        self._has_empty_first_cell |= not all(map(str.strip, columns[0]))
         self._latest = []
 
     def add_row(self, row: Sequence[str]) -> int:
@@ -59,6 +65,7 @@ class Totals:
         times = self._times_counted(list(map(str.strip, row)))
         self._latest.append(row)
         self._count += 1
+        self._has_empty_first_cell |= not row[0].strip()
         return times
 
     def _sums_with(self, index: int, cells: Sequence[str] = ()) -> dict[str, _Sum]:
@@ -74,7 +81,15 @@ class Totals:
                     return times
             return 0
         counts = list(self._addends(row, 1, has_label=False)) if self._count >= 3 else []
+        if min(counts, default=0) >= 3 and self._is_weak_label(row[0]):
+            return 1
         return int(len(counts) >= 2 and all(counts) and max(counts) >= 3)
+
+    def _is_weak_label(self, first_cell: str) -> bool:
+        if first_cell:
+            return _ALL.match(first_cell) is not None
+        is_mostly_text = all(2 * one.addends < self._count for one in self._sums_with(0).values())
+        return is_mostly_text and not self._has_empty_first_cell
 
     def _addends(self, row: Sequence[str], times: int, *, has_label: bool) -> Iterator[int]:
         """For each number, yield how many add up to it, or 0. Leave out 0 below zeros, and the row's own number."""
