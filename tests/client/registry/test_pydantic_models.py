@@ -12,7 +12,7 @@ from datetime import UTC, datetime, time
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any, Literal, TypedDict
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import jsonschema
 import pytest
@@ -23,6 +23,7 @@ from pydantic import (
     Field,
     HttpUrl,
     Json,
+    PlainSerializer,
     RootModel,
     computed_field,
     create_model,
@@ -42,6 +43,8 @@ from ottla.client.registry import (
     Schema,
 )
 from ottla.client.registry.pydantic_models import analysis
+from ottla.toolkit.loading.options import Model
+from ottla.toolkit.loading.schema_sources import model_schema
 from tests.client.registry.scripted import scripted_registry
 
 
@@ -534,3 +537,49 @@ def test_serializers_without_a_model_need_no_pydantic():
         "RegistrySerializer(registry, Schema('\"int\"')), RegistryDeserializer(registry)"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def with_factory(annotation, factory, **others):
+    return create_model("Order", tags=(annotation, Field(default_factory=factory)), **others)
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    ("annotation", "factory", "default"),
+    [
+        (list[str], list, []),
+        (list[str], list[str], []),
+        (set[str], set, []),
+        (tuple[str, ...], tuple, []),
+        (dict[str, int], dict, {}),
+        (UUID, uuid4, None),
+        (list[str], lambda: ["new"], None),
+        (Annotated[list[int], PlainSerializer(lambda numbers: numbers[0], return_type=int)], list, None),
+    ],
+)
+def test_the_schema_states_the_default_only_of_a_factory_that_is_an_empty_collection(
+    registry, annotation, factory, default
+):
+    schema = json.loads(encoding(registry, with_factory(annotation, factory)).schema.text)
+    assert schema["properties"]["tags"].get("default") == default
+
+
+@pytest.mark.parametrize("options", [{}, {"auto_register": False}, {"normalize": True}])
+def test_a_model_that_was_registered_without_its_empty_default_keeps_its_id_until_it_changes(registry, options):
+    field = {"items": {"type": "string"}, "title": "Tags", "type": "array"}
+    released = {"additionalProperties": False, "properties": {"tags": field}, "title": "Order", "type": "object"}
+    schema = Schema(json.dumps(released), "JSON")
+    schema_id = asyncio.run(registry.register("t-value", schema, normalize="normalize" in options))
+    model = with_factory(list[str], list)
+    assert encoding(registry, model, **options).schema_id == schema_id
+    assert (
+        asyncio.run(
+            model_schema(
+                registry, "t-value", Model("shop:Order", model), registers=False, normalize="normalize" in options
+            )
+        )
+        == schema
+    )
+    assert asyncio.run(registry.versions("t-value")) == [1]
+    changed = encoding(registry, with_factory(list[str], list, note=(str, "")))
+    assert json.loads(changed.schema.text)["properties"]["tags"]["default"] == []

@@ -10,6 +10,8 @@ import pytest
 from ottla.acls import Acl, AclFilter, Operation, Resource
 from ottla.client.admin.users import ScramMechanism
 from ottla.client.errors import ClientClosed
+from ottla.client.registry import RegistryClient
+from ottla.client.registry.serializers import subject_of
 from ottla.client.sync import Admin
 from ottla.server.registry.access import IDLE_SECONDS, VERIFY_SECONDS, Logins, topic_of
 from ottla.server.registry.errors import ApiError
@@ -176,3 +178,10 @@ def test_a_bearer_token_logs_in():
 def test_without_sasl_the_acls_of_the_anonymous_user_apply():
     with EmbeddedBroker(AUTHORIZER) as broker:
         assert Api(broker.registry_url).error("POST", "/subjects/s-value/versions", ORDER) == 40301
+
+
+def test_a_reader_of_one_topic_finds_a_records_subject_although_she_may_not_see_those_of_other_strategies(secured, ann):
+    ann.grant("READ", "secret")
+    registry = RegistryClient(secured.registry_url.replace("//", "//ann:pass%3Aw%C3%B6rd@"))
+    schema = asyncio.run(registry.schema(2))
+    assert asyncio.run(subject_of(registry, schema, "secret", is_key=True)) == "secret-key"

@@ -7,9 +7,10 @@ from decimal import Decimal
 
 import pyarrow as pa
 import pytest
+from pydantic import Field, create_model
 
 from ottla.client import sync
-from ottla.client.registry import RegistryClient, RegistrySettings, RegistryUnavailable, Schema
+from ottla.client.registry import RegistryClient, RegistrySerializer, RegistrySettings, RegistryUnavailable, Schema
 from ottla.common.schemas.wire import frame, frame_in_header
 from ottla.tables import RecordMismatch, TableError, read_topic
 from ottla.toolkit.tables.columns import JSON
@@ -381,3 +382,53 @@ def test_a_recursive_schema_gives_its_defaults_too(register, fill, read):
     register(schema_of(object_of(reply={"$ref": "#"}, likes={"default": 0})))
     (row,) = fields_of(read())
     assert (row["likes"], row["reply"]["likes"]) == (0, 0)
+
+
+def order_of(kind, name="Order", **defaults):
+    """Return a named schema with the field `id`, and a number for each default."""
+    if kind == "AVRO":
+        added = {field: {"type": "int", "default": value} for field, value in defaults.items()}
+        return Schema(json.dumps(record(name, id="int", **added) | {"namespace": "shop"}))
+    added = {field: {"type": "integer", "default": value} for field, value in defaults.items()}
+    return schema_of(object_of(id={"type": "integer"}, **added) | {"title": f"shop.{name}"})
+
+
+@pytest.mark.parametrize("kind", ["AVRO", "JSON"])
+@pytest.mark.parametrize("prefix", ["shop.", "t-shop."], ids=["record", "topic_record"])
+def test_a_record_gets_the_defaults_of_the_subject_that_is_named_after_it(register, fill, read, kind, prefix):
+    for name in ("Order", "Refund"):
+        fill(register(order_of(kind, name), prefix + name)({"id": 1}))
+    register(order_of(kind, quantity=1), prefix + "Order")
+    assert fields_of(read()) == [{"id": 1, "quantity": 1}, {"id": 1, "quantity": None}]
+
+
+@pytest.mark.parametrize("kind", ["AVRO", "JSON"])
+def test_a_subject_that_only_has_the_records_name_gives_no_defaults(register, fill, read, kind):
+    fill(register(order_of(kind), "chosen")({"id": 1}))
+    register(order_of(kind, quantity=1), "shop.Order")
+    assert fields_of(read()) == [{"id": 1}]
+
+
+def test_the_topics_own_subject_comes_before_that_of_another_topics_producer(register, fill, read):
+    for subject, quantity in (("t-value", 1), ("shop.Order", 2)):
+        encode = register(order_of("JSON"), subject)
+        register(order_of("JSON", quantity=quantity), subject)
+    fill(encode({"id": 1}))
+    assert fields_of(read()) == [{"id": 1, "quantity": 1}]
+
+
+@pytest.mark.parametrize("title", ["", "An order / a refund", ":.x:", "a" * 2000, "a\nb", "__GLOBAL"], ids=len)
+def test_a_title_need_not_be_the_name_of_a_subject(register, fill, read, title):
+    fill(register(schema_of(object_of(id={"type": "integer"}) | {"title": title}), "chosen")({"id": 1}))
+    assert fields_of(read()) == [{"id": 1}]
+
+
+@pytest.mark.parametrize("strategy", ["topic", "record", "topic_record"])
+def test_an_old_record_gets_the_empty_list_of_a_models_factory(ottla_broker, read, strategy):
+    old = create_model("Order", id=int)
+    new = create_model("Order", id=int, tags=(list[str], Field(default_factory=list)))
+    for model, value in ((old, {"id": 1}), (new, {"id": 2, "tags": ["test"]})):
+        serializer = RegistrySerializer(RegistryClient(ottla_broker.registry_url), model, strategy=strategy)
+        with sync.Producer(ottla_broker.address, value_serializer=serializer) as producer:
+            producer.send("t", value, partition=0)
+    assert fields_of(read()) == [{"id": 1, "tags": []}, {"id": 2, "tags": ["test"]}]

@@ -293,13 +293,13 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
 
     async def _subject_for(self, topic: str, is_key: bool) -> str:
         if self._strategy is SubjectStrategy.TOPIC or self._schema is None:
-            return f"{topic}-{'key' if is_key else 'value'}"
+            return _subjects(topic, is_key, None)[SubjectStrategy.TOPIC]
         name: str | None = str(self._message).removeprefix(".")
         if isinstance(self._schema, Schema):
             name = (await load_shape(self._registry, self._schema, None, self._message)).name
         if name is None:
             raise InvalidSchema(f"strategy={self._strategy.value!r} needs a named record, or a JSON schema's title")
-        return name if self._strategy is SubjectStrategy.RECORD else f"{topic}-{name}"
+        return _subjects(topic, is_key, name)[self._strategy]
 
     async def _load(self, subject: str) -> Encoding:
         registry, schema = self._registry, self._schema
@@ -320,6 +320,8 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
         assert schema is not None
         if isinstance(schema, type):
             return await self._with_imports(await in_thread(_source_of, schema), context_of(subject), {})
+        if earlier := await self._earlier_spelling(subject):
+            return earlier[0]
         if self._writer is not None and len(self._writer.schemas) > 1:
             for spelling in self._writer.schemas:
                 if await unless_missing(registry.lookup(subject, spelling, normalize=self._normalize)):
@@ -333,6 +335,8 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
         """Return the schema with its id. If a model's is refused, the subject may take its other spelling."""
         if self._writer is None:
             return schema, await self._id_of(subject, schema)
+        if earlier := await self._earlier_spelling(subject):
+            return earlier
         for spelling in self._writer.schemas:
             try:
                 return spelling, await self._id_of(subject, spelling)
@@ -344,6 +348,13 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
             raise refusal
         advice = 'to write the model with the schema that the subject already has, pass version="latest"'
         raise RegistryError(f"{refusal}; {advice}", refusal.status, refusal.code) from None
+
+    async def _earlier_spelling(self, subject: str) -> tuple[Schema, int] | None:
+        """Find the model's schema as an earlier release has registered it, so that an unchanged model keeps its id."""
+        for spelling in self._writer.earlier_schemas if self._writer else ():
+            if found := await unless_missing(self._registry.lookup(subject, spelling, normalize=self._normalize)):
+                return spelling, found.id
+        return None
 
     async def _encoder(self, subject: str, schema: Schema) -> Callable[[Any], bytes]:
         if self._writer is not None and self._version is None:
@@ -366,6 +377,33 @@ class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
                 found = await self._registry.lookup(context + name, schema, normalize=self._normalize)
                 known[name] = Reference(name, name, found.version)
         return Schema(source.text, source.type, [known[name] for name, _ in source.references])
+
+
+def _subjects(topic: str, is_key: bool, record_name: str | None) -> dict[SubjectStrategy, str]:
+    """Return the subject that each strategy gives a record. Those that name the topic come first."""
+    subjects = {SubjectStrategy.TOPIC: f"{topic}-{'key' if is_key else 'value'}"}
+    if record_name is not None:
+        subjects |= {SubjectStrategy.TOPIC_RECORD: f"{topic}-{record_name}", SubjectStrategy.RECORD: record_name}
+    return subjects
+
+
+async def subject_of(registry: RegistryClient, schema: Schema, topic: str, is_key: bool) -> str:
+    """Return the subject of a stored record's Avro or JSON schema. Raises `RegistryError` or `InvalidSchema`.
+
+    A record does not say which strategy its producer had. So this returns the first strategy's subject that has the
+    schema, or else the topic's subject.
+    """
+    subjects = _subjects(topic, is_key, (await load_shape(registry, schema, None, None)).name or None)
+    for subject in subjects.values():
+        try:
+            await registry.lookup(subject, schema, deleted=True)
+        except RegistryError as error:
+            # A reader may be allowed to see only the topic's own subjects, and a title need not be a valid subject.
+            if not error.is_not_found and error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.UNPROCESSABLE_CONTENT):
+                raise
+        else:
+            return subject
+    return subjects[SubjectStrategy.TOPIC]
 
 
 def _asyncio_form(registry: Any) -> RegistryClient:

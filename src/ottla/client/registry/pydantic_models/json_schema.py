@@ -4,7 +4,7 @@ import json
 import operator
 from collections.abc import Iterator, Sequence
 from functools import reduce
-from typing import Any
+from typing import Any, get_origin
 
 from pydantic import BaseModel, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
@@ -13,12 +13,14 @@ from pydantic_core import core_schema
 from ottla.client.registry.pydantic_models.places import is_custom
 
 
-def schema_texts(models: Sequence[type[BaseModel]]) -> Iterator[str]:
+def schema_texts(models: Sequence[type[BaseModel]], *, has_empty_defaults: bool = True) -> Iterator[str]:
     """Yield the models' JSON Schema twice: with `oneOf` for a union that has a discriminator, and then with `anyOf`.
 
     An existing subject may have either spelling, and no registry lets `anyOf` become `oneOf`.
+    Without `has_empty_defaults`, the texts are those that releases up to 0.17 have registered.
     """
-    for generator in (_ClosedSchemas, _UnionsAsAnyOf):
+    generators = (_EmptyDefaults, _EmptyDefaultsAndAnyOf) if has_empty_defaults else (_ClosedSchemas, _UnionsAsAnyOf)
+    for generator in generators:
         if len(models) > 1:
             union: TypeAdapter[Any] = TypeAdapter(reduce(operator.or_, models))
             document = union.json_schema(mode="serialization", schema_generator=generator)
@@ -77,3 +79,23 @@ class _UnionsAsAnyOf(_ClosedSchemas):
 
     def tagged_union_schema(self, schema: core_schema.TaggedUnionSchema) -> JsonSchemaValue:
         return self.union_schema(core_schema.union_schema(list(schema["choices"].values())))
+
+
+class _EmptyDefaults(_ClosedSchemas):
+    """States the default of a field such as `Field(default_factory=list)`, so that SQL can give it to old records.
+
+    Other factories are not called, because they may return another value each time, as `uuid4` does.
+    """
+
+    # A field's own serializer may fail for an empty value. The field then has no default, which is no fault.
+    ignored_warning_kinds = _ClosedSchemas.ignored_warning_kinds | {"non-serializable-default"}
+
+    def get_default_value(self, schema: core_schema.WithDefaultSchema) -> Any:
+        factory: Any = schema.get("default_factory")
+        if (get_origin(factory) or factory) in (list, set, frozenset, tuple, dict):  # `list[str]` is a factory too
+            return factory()
+        return super().get_default_value(schema)
+
+
+class _EmptyDefaultsAndAnyOf(_EmptyDefaults, _UnionsAsAnyOf):
+    """Both changes together."""

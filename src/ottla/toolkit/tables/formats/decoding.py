@@ -15,7 +15,7 @@ from ottla.toolkit.search.wrappers import split_envelope
 from ottla.toolkit.tables.columns import NO_FIELDS, ReadAs, filled, mapped, merged, with_room
 from ottla.toolkit.tables.errors import TableError, Unfit
 from ottla.toolkit.tables.formats.connect import ConnectReader
-from ottla.toolkit.tables.formats.json_schemas import completed
+from ottla.toolkit.tables.formats.json_schemas import completed, declared_type
 from ottla.toolkit.tables.formats.json_values import JsonReader, outlines_of
 from ottla.toolkit.tables.formats.readers import FormatReader, PlainReader
 from ottla.toolkit.tables.formats.registered import RegisteredReaders
@@ -71,8 +71,8 @@ class PartDecoder:
         if source == "registry":
             if registry is None:
                 raise TableError(f"the {part}s of {topic!r} name schemas; give a registry, or choose the format bytes")
-            readers = self._registered = RegisteredReaders(registry, topic, part, JsonReader(maps))
-            self._find, self._types[None] = readers.find, readers.latest_type
+            self._registered = RegisteredReaders(registry, topic, part, JsonReader(maps))
+            self._find, self._types[None] = self._registered.find, self._registered.latest_type
         self.learnt_type, self.has_seen_all = pa.null(), False
 
     @property
@@ -105,9 +105,10 @@ class PartDecoder:
 
     def settle(self, *, only_open: bool = False) -> None:
         """Apply the inferred types. With `only_open`, change only undecided fields, such as those that were null."""
-        kind = reduce(merged, self._types.values(), pa.null())
         if self._registered is not None:
-            self._declared = self._registered.declared_type()
+            self._declared = declared_type(self._registered.json_schemas)
+            self._types[None] = self._registered.latest_type
+        kind = reduce(merged, self._types.values(), pa.null())
         if pa.types.is_null(kind) and pa.types.is_struct(self._declared):
             kind = NO_FIELDS
         kind = completed(kind, self._declared, takes_types=False)  # the added fields are open, since values may follow

@@ -1,20 +1,21 @@
 """Finds the reader for a key or value that names its schema in a registry."""
 
 from collections.abc import Callable
-from functools import partial
-from typing import Any
+from functools import cache, partial
+from typing import Any, cast
 
 import pyarrow as pa
 
 from ottla.client.registry.client import RegistryClient, load_schema, unless_missing
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
+from ottla.client.registry.serializers import subject_of
 from ottla.client.runtime.loop_thread import shared_loop
 from ottla.common.records.record import Headers
 from ottla.common.schemas.model import InvalidSchema, SchemaType
+from ottla.toolkit.tables.columns import merged
 from ottla.toolkit.tables.errors import Unfit
 from ottla.toolkit.tables.extra import require_extra
 from ottla.toolkit.tables.formats.json_defaults import added_defaults, with_defaults
-from ottla.toolkit.tables.formats.json_schemas import declared_type
 from ottla.toolkit.tables.formats.readers import FormatReader, PlainReader, TypedReader
 lazy from ottla.common.schemas.protobuf.indexes import read_indexes
 lazy from ottla.toolkit.tables.formats.avro import AvroReader
@@ -28,31 +29,34 @@ class RegisteredReaders:
     """The readers of a topic's keys or values. An outage of the registry raises, since no record is at fault.
 
     Attributes:
-        latest_type: The type of the subject's latest Avro version, or null. A Protobuf file does not say which of its
-            messages a topic holds, so those and JSON values get their types from the records.
+        latest_type: The type of the latest Avro versions of the subjects so far, or null. A Protobuf file does not say
+            which of its messages a topic holds, so those and JSON values get their types from the records.
+        json_schemas: The roots of the JSON Schemas that the records so far have named, and of their latest versions.
     """
 
     def __init__(self, registry: RegistryClient, topic: str, part: str, json_reader: FormatReader) -> None:
-        self._registry = registry
+        self._registry, self._topic = registry, topic
         self._is_key = part == "key"
         self._finders: dict[int | str, Finder | str] = {}
         self._by_prefix: dict[bytes, Finder] = {}
         self._json = json_reader
-        self._json_schemas: list[Any] = []
-        self._latest: Any = None
-        self._latest_json: Any = None
+        self.json_schemas: list[Any] = []
         self.latest_type = pa.null()
-        found = shared_loop().run(unless_missing(registry.version(f"{topic}-{part}")))
-        if found is not None and found.schema.type is SchemaType.AVRO:
-            self._latest = self._avro(shared_loop().run(registry.parse(found.schema)))
-            self.latest_type = self._latest.learn([])
-        elif found is not None and found.schema.type is SchemaType.JSON:  # so that an empty topic has columns
-            self._finders[found.id] = self._load(found.id)
-            self._latest_json = next((schema.root for schema in self._json_schemas), None)
+        self._latest_of = cache(self._load_latest)
+        self._latest_of(f"{topic}-{part}")  # so that an empty topic has columns
 
-    def declared_type(self) -> pa.DataType:
-        """Return the fields of the subject's latest JSON Schema, and of those that the records so far have named."""
-        return declared_type([schema.root for schema in self._json_schemas])
+    def _load_latest(self, subject: str) -> Any:
+        """Return a subject's latest version, as an Avro reader or the root of a JSON Schema, or else None."""
+        found = shared_loop().run(unless_missing(self._registry.version(subject)))
+        if found is None or found.schema.type is SchemaType.PROTOBUF:
+            return None
+        parsed: Any = shared_loop().run(self._registry.parse(found.schema))
+        if found.schema.type is SchemaType.JSON:
+            self.json_schemas.append(parsed.root)
+            return parsed.root
+        reader = self._avro(parsed, None)
+        self.latest_type = merged(self.latest_type, reader.learn([]))
+        return reader
 
     def find(self, data: bytes, headers: Headers) -> tuple[FormatReader, bytes]:
         """Return a reader and its payload. Raises `ValueError`."""
@@ -76,20 +80,21 @@ class RegisteredReaders:
             schema, parsed = found
             if schema.type is SchemaType.PROTOBUF:
                 return partial(_find_message, parsed, {})
+            latest = self._latest_of(shared_loop().run(subject_of(self._registry, schema, self._topic, self._is_key)))
             if schema.type is SchemaType.JSON:
-                self._json_schemas.append(parsed)
-                if defaults := list(added_defaults(self._json_schemas[-1].root, self._latest_json)):
+                self.json_schemas.append(cast(Any, parsed).root)
+                if defaults := list(added_defaults(self.json_schemas[-1], latest)):
                     return lambda payload: (self._json, with_defaults(payload, defaults))
-            reader = self._avro(parsed) if schema.type is SchemaType.AVRO else self._json
+            reader = self._avro(parsed, latest) if schema.type is SchemaType.AVRO else self._json
         except InvalidSchema as error:
             return f"schema {schema_id} cannot be used: {error}"
         return lambda payload: (reader, payload)
 
-    def _avro(self, schema: Any) -> TypedReader:
+    def _avro(self, schema: Any, latest: object) -> TypedReader:
         require_extra("fastavro")
         if schema.root.type == "bytes":  # Confluent's format has no length before such a value
             return PlainReader(pa.binary())
-        return AvroReader(schema, self._latest if isinstance(self._latest, AvroReader) else None)
+        return AvroReader(schema, latest if isinstance(latest, AvroReader) else None)
 
 
 def _find_message(
