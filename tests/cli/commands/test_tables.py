@@ -279,6 +279,61 @@ def test_a_start_cuts_a_compacted_topic_that_is_read_alone(ottla, joined, query)
     assert ottla("sql", query, "--csv", "--from", "1") == (0, "_key\nbob\n", "")
 
 
+@pytest.fixture
+def two_tables(ottla, ottla_broker):
+    """Two compacted topics. One of today's two documents belongs to a tenant that has not changed for years."""
+    for topic in ("documents", "tenants"):
+        ottla_broker.create_topic(topic, configs={"cleanup.policy": "compact"})
+    ottla_broker.produce("tenants", '{"plan": "gold"}', key="old", timestamp_ms=0)
+    ottla_broker.produce("tenants", '{"plan": "gold"}', key="new")
+    ottla_broker.produce("documents", '{"tenant": "old"}', key="0", timestamp_ms=0)
+    for key, tenant in (("1", "old"), ("2", "new")):
+        ottla_broker.produce("documents", json.dumps({"tenant": tenant}), key=key)
+    return lambda query, *words: ottla("sql", query, "--csv", *words)
+
+
+REPORT = "select count(*) n from documents d join tenants t on t._key = d.tenant"
+TODAY = ("--from", "@-24h")
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        REPORT,
+        "select count(*) from documents d, tenants t where t._key = d.tenant",
+        "with t as (from tenants) select plan from documents d left join t on t._key = d.tenant",
+        "from documents where tenant in (select _key from tenants)",
+        "from documents d where not exists (from tenants t where t._key = d.tenant)",
+        "from documents where tenant = (select min(_key) from tenants)",
+        "select gold from (pivot (select plan from documents d join tenants t on t._key = d.tenant) on plan)",
+    ],
+)
+def test_a_start_does_not_cut_both_of_two_compacted_topics_that_are_joined(two_tables, query):
+    result = two_tables(query, *TODAY)
+    assert (result.code, result.out) == (1, "")
+    assert all(word in result.err for word in ("--from", "'documents'", "'tenants'", "_timestamp"))
+
+
+def test_the_advised_condition_keeps_the_rows_whose_partner_has_not_changed(two_tables):
+    condition = re.search(r"where NAME.* day", two_tables(REPORT, *TODAY).err)[0]
+    assert two_tables(f"{REPORT} {condition.replace('NAME', 'd')}") == (0, "n\n2\n", "")
+
+
+@pytest.mark.parametrize(
+    ("query", "words", "count"),
+    [
+        (REPORT, (*TODAY, "--history"), 1),
+        (REPORT, ("--partition", "0"), 3),
+        (REPORT, ("--until", "@-24h"), 1),
+        ("select count(*) n from (select _key from documents union select _key from tenants)", TODAY, 3),
+        ("select (select count(*) from documents) + (select count(*) from tenants) n", TODAY, 3),
+        ("select count(*) n from documents a join documents b using (tenant)", TODAY, 2),
+    ],
+)
+def test_other_ranges_and_queries_of_two_compacted_topics_go_on(two_tables, query, words, count):
+    assert two_tables(query, *words) == (0, f"n\n{count}\n", "")
+
+
 def test_a_reader_that_may_not_see_the_policies_states_each_of_them(ottla, ottla_broker, joined):
     ottla_broker.faults.error("DescribeConfigs", "TOPIC_AUTHORIZATION_FAILED", times=None)
     assert "DescribeConfigs; add --compacted customers or --not-compacted customers" in joined().err

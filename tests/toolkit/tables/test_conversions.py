@@ -22,6 +22,7 @@ TOPICS = {
         v=["3.1", "3.11", "3.9"],
         w=["3.1", "3.10", "3.9"],
         price=["10.50", "9.5", "NA"],
+        cost=["10.50", "10.2", "9.3"],
         paid=["10.5", "9", "NA"],
         day=["2026-05-04", "2026-11-01", "2025-01-01"],
         ok=["True", "False", "True"],
@@ -56,6 +57,12 @@ def first_cells(rows):
         ("select v from t union all select v from u", '"3.1" "3.11" "3.9" "3.1" "3.25"'),
         ("select v from t where v like '%9' union all select v from u", '"3.9" "3.1" "3.25"'),
         ("select v from t union all select 'total'", '"3.1" "3.11" "3.9" "total"'),
+        ("select [w] from t", '["3.1"] ["3.10"] ["3.9"]'),
+        ("select [w, v, id] from t where n = 2", '["3.10", "3.11", "42"]'),
+        ("select [w, 'next'] from t where n = 2", '["3.10", "next"]'),
+        ("select json_object('is', w, 'of', [id]) from t where n = 2", '{"is": "3.10", "of": ["42"]}'),
+        ("select json_array(w, n) from t where n = 2", '["3.10", 2]'),
+        ("select w from t order by string_split(w, '.')::int[]", '"3.1" "3.9" "3.10"'),
         ("select any_value(v) from t", '"3.1"'),
         ("select mode(w) from t where n = 2", '"3.10"'),
         ("select approx_count_distinct(w) from t", "3"),
@@ -88,6 +95,15 @@ def test_a_field_stays_as_it_is_stored(ask, warned, text, expected):
     ("text", "expected"),
     [
         ("select sum(price) from t", "20.00"),
+        ("select max(price) from t", "10.50"),
+        ("select max(cost), sum(cost) from t", "10.50"),
+        ("select cost from t where cost > 10 order by cost", "10.20 10.50"),
+        ("select max(cost) from t where cost <> 10.5", "10.20"),
+        ("select median(cost) from t", "10.2"),
+        ("select list_sort([id])[1] from t order by 1", "7 42 100"),
+        ("select unnest([id, qty]) x from u order by x", "7 8 9 100"),
+        ("select list_max([id, qty]) from u", "100 9"),
+        ("select list_sum([id, qty]) from u", "107 17"),
         ("select sum(amount) from t", "5.70"),
         ("select sum(mixed) from t", "12.2"),
         ("select count(price) from t", "2"),
@@ -123,11 +139,44 @@ def test_any_other_use_converts_a_field(ask, warned, text, expected):
         "select 'v' || w from t order by w",
         "select count(*) from t join u on t.w = u.v",
         "select count(distinct w) over (), max(w) over () from t",
+        "select max(w) from t",
+        "select max(w), sum(price) from t where n > 1",
+        "select count(*) from t where w >= '3.10'",
+        "select n from t order by w",
+        "select list_max([w, v]) from t",
+        "select [w, id], max(id) over () from t",
+        "select to_json(w) from t",
     ],
 )
-def test_versions_are_not_merged_by_a_query_that_needs_their_numbers(ask, warned, text):
+def test_versions_are_not_converted_unless_the_query_uses_them_only_as_numbers(ask, warned, text):
     ask(TOPICS, text)
-    assert ["'w' of 't' may hold versions, such as '3.10'" in one for one in warned] == [True]
+    assert ["'w' of 't' may hold versions, such as '3.10'" in one and "--type w=" in one for one in warned] == [True]
+
+
+@pytest.mark.parametrize(
+    ("values", "are_versions"),
+    [
+        (["3.9", "4.1", "3.10"], True),
+        (["3.10", *["1.5"] * 30, "3.9"], True),
+        (["20260504.9", "20260504.10"], True),
+        (["9.5", "10.50"], False),
+        (["110.5", "10.50", "-10.5"], False),
+        (["3.10", "3.11", "3", "3.125"], False),
+    ],
+)
+def test_a_version_ends_in_zero_beside_a_shorter_fraction_with_the_same_whole_part(ask, warned, values, are_versions):
+    assert ask(cells(*values), "select max(x) from t") == [[max(map(Decimal, values))]]
+    assert len(warned) == are_versions
+
+
+def test_a_workbook_keeps_possible_versions_whatever_their_whole_parts(ask):
+    assert ask(cells("2.9", "3.10"), "select x from t", is_for_workbook=True) == [["2.9"], ["3.10"]]
+
+
+def test_the_advice_about_versions_works(ask, warned):
+    query = "select arg_max(w, string_split(w, '.')::int[]) from t"
+    assert (ask(TOPICS, query, types={"w": pa.string()}), warned) == ([["3.10"]], [])
+    assert (ask(TOPICS, "select max(cost) from t", types={"cost": pa.float64()}), warned) == ([[10.5]], [])
 
 
 def test_a_version_outside_the_sample_is_not_merged(ask, warned):

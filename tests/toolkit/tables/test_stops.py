@@ -136,7 +136,18 @@ def test_a_code_is_not_joined_with_an_id_that_the_query_needs_as_a_number(ask, w
     "text",
     [
         "select distinct * from t",
-        "from t union from t",
+        "from t union from u",
+        "from t intersect all from u",
+        "from t except all from u",
+        "from t union from t union from u",
+        "select t.* from t, range(2) union from u",
+        "from t natural join u",
+        "select distinct * from t join u using (x)",
+        "select distinct * from t a join t b using (x)",
+        "select distinct * from t where x in (select x from u)",
+        "select distinct * from t where x = (select max(x) from t)",
+        "with c as (from t), unused as (from u) select distinct * from c",
+        "select distinct * from (from t union all from u)",
         "from t except from u",
         "select *, count(*) from t group by all",
         "select count(distinct t) from t",
@@ -155,6 +166,31 @@ def test_an_offset_does_not_keep_duplicates_apart_in_silence(ask, warned, text, 
 )
 def test_an_offset_that_is_named_or_only_printed_does_not_stop(ask, warned, text):
     assert (len(ask(cells(1, 2), text)) >= 2, warned) == (True, [])
+
+
+@pytest.mark.parametrize(
+    ("text", "rows"),
+    [
+        ("select distinct t.* from t join u using (x)", 2),
+        ("select distinct a.* from t a join t b using (x)", 3),
+        ("with c as (from t) select distinct a.* from c a, c b", 3),
+        ("select t.*, count(*) from t join u using (x) group by all", 2),
+        ("select distinct t.* from t, unnest([x, x])", 3),
+        ("select distinct *, unnest([x, x]) from t", 3),
+        ("select distinct t.* from t join (values (1), (1)) v(x) using (x)", 2),
+        ("from t where x < 2 union from t where x > 0", 3),
+        ("from t except from t where x = 1", 1),
+        ("from t intersect from t where x = 1", 2),
+        ("select count(distinct t) from t join u using (x)", 1),
+    ],
+)
+def test_a_query_may_remove_the_repeats_of_one_record(ask, warned, text, rows):
+    assert (len(ask({"t": cells(1, 1, 2), "u": cells(1, 1)}, text)), warned) == (rows, [])
+
+
+def test_ctes_that_each_use_the_previous_one_twice_are_not_followed_one_by_one(ask, warned):
+    steps = [f"c{n + 1} as materialized (select a.x from c{n} a join c{n} b using (x))" for n in range(30)]
+    assert (ask(cells(1), f"with c0 as (from t), {', '.join(steps)} from c30"), warned) == ([[1]], [])
 
 
 DECIMALS = {"price": pa.decimal128(9, 2), "fee": pa.decimal128(9, 4)}

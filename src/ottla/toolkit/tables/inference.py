@@ -5,8 +5,7 @@ order of the rows, and a type that came from a sample is checked by showing furt
 """
 
 from collections.abc import Iterable
-from copy import deepcopy
-from typing import Final, Protocol, Self
+from typing import Final, Protocol
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -42,9 +41,6 @@ class TableInference:
 
     def __bool__(self) -> bool:
         return bool(self._fields)
-
-    def copy(self) -> Self:
-        return deepcopy(self)
 
     def drop(self, path: Path) -> None:
         del self._fields[path]

@@ -9,6 +9,7 @@ remove the older record before the scan has read it. A later scan finds the key 
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
 from contextlib import closing
+from copy import deepcopy
 from dataclasses import replace
 from functools import partial
 from itertools import compress
@@ -365,7 +366,7 @@ class TopicScan:
             keeps_receipts: Whether a replay's receipts and marks are rows too, as they are in an export.
         """
         schema = self.schema if schema is None else schema
-        inference = self._unchecked.copy() if self._unchecked else None  # DuckDB may read twice at the same time
+        inference = deepcopy(self._unchecked) if self._unchecked else None  # DuckDB may read twice at the same time
         with closing(self._chunks([self.ranges], keeps_receipts=keeps_receipts)) as chunks:
             for chunk in chunks:
                 found = self._batch(chunk, raw, is_strict=True)

@@ -84,8 +84,8 @@ class StringInference:
         self._numbers: Inference | None = Inference()
         self._has_values = self._has_printed_double = self._has_doubtful_point = False
         self._knows_mark = rules.notation.decimal_mark is not None
-        self._fractions: dict[tuple[int, bool], str] = {}
-        """A number for each length of a fraction, with and without a zero at its end."""
+        self._fractions = pa.array([], pa.string())
+        """A number for each whole part and length of a fraction, with and without a zero at its end."""
 
     @property
     def is_text(self) -> bool:
@@ -129,14 +129,17 @@ class StringInference:
 
     def _find_version(self, values: pa.Array) -> str | None:
         """A program pads all fractions with zeros, or none. So `1.10` beside `1.9` is probably no number."""
-        numerals = values.filter(matching(values, r"^-?\d*\.\d+$"))
+        numerals = pa.concat_arrays([self._fractions, values.filter(matching(values, r"^-?\d*\.\d+$"))])
+        # A query also demands the same whole part. Its last four digits stand for it, so that `_fractions` stays small.
+        wholes = pc.list_element(pc.split_pattern(numerals, "."), 0)
+        wholes = pc.utf8_slice_codeunits(wholes, -4, 0 if self._rules.keeps_versions else None)
         lengths = pc.subtract(pc.binary_length(numerals), pc.find_substring(numerals, "."))
         shapes = pc.if_else(pc.ends_with(numerals, "0"), pc.negate(lengths), lengths)
-        for numeral in _one_of_each(numerals, shapes).to_pylist():
-            self._fractions.setdefault((len(numeral.partition(".")[2]), numeral.endswith("0")), numeral)
-        for (length, ends_with_zero), numeral in self._fractions.items():
-            if ends_with_zero and any(other < length for other, _ in self._fractions):
-                return numeral
+        self._fractions = _one_of_each(numerals, pc.binary_join_element_wise(wholes, shapes.cast(pa.string()), " "))
+        for padded in (shape for shape in pc.unique(shapes).to_pylist() if shape < 0):
+            has_shorter = pc.is_in(wholes, wholes.filter(pc.less(lengths, -padded)))
+            if len(versions := numerals.filter(pc.and_(pc.equal(shapes, padded), has_shorter))):
+                return str(versions[0])
         return None
 
     def _number_type(self) -> pa.DataType:

@@ -12,8 +12,8 @@ A field that stays is final for this query, and is no longer checked. A converte
 """
 
 import re
-from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from itertools import filterfalse, product
 from typing import Final
@@ -33,6 +33,7 @@ type _Types = dict[Field, str]
 
 _AS_TEXT: Final = Use.EQUALS_TEXT | Use.EQUALS_CODE
 _NEEDS_VALUES: Final = Use.ORDER | Use.EQUALS_NUMBER | Use.OTHER
+_SHOWS_NUMBERS: Final = Use.EQUALS_NUMBER | Use.MEDIAN
 _NEEDS_NULLS: Final = Use.COUNT | Use.CAST
 
 
@@ -48,6 +49,7 @@ class Conversions:
         self._planner, self._scans, self._words = planner, scans, words
         self._readings = {(topic, path): one for topic, scan in scans.items() for path, one in scan.inferred.items()}
         self._convertible = {field for field, reading in self._readings.items() if reading.type != pa.string()}
+        self._versions = {field: reading.version for field, reading in self._readings.items() if reading.version}
         self._json = {(topic, path) for topic, scan in scans.items() for path in scan.paths_of(JSON)}
         self._texts = {(topic, path) for topic, scan in scans.items() for path in scan.paths_of(pa.string())}
         optional = {(topic, path) for topic, path in self._convertible if not scans[topic].options.infer_types}
@@ -57,6 +59,8 @@ class Conversions:
         self.uses: dict[Field, Use] = defaultdict(lambda: Use(0))
         self._joined_with_text: set[Field] = set()
         self._adopt({field: f"ENUM('{mark}')" for mark, field in self._fields.items()})
+        self._numbers = {one for one in self._convertible if self.is_refused(one) or self.uses[one] & _SHOWS_NUMBERS}
+        """The fields that the query calculates with, or compares with a number, as in `sum(price)` or `price > 10`."""
 
     def _adopt(self, types: _Types) -> None:
         self.plan, self._types = self._planned(types)
@@ -190,7 +194,7 @@ class Conversions:
     def _needs_only_nulls(self, field: Field, use: Use) -> bool:
         """A count needs no numbers. So if the spelling of a field matters, only its words such as NA become null."""
         needs_values = use & (_NEEDS_VALUES | Use.EQUALS_FIELD) or any(self._readings[field].notation)
-        return bool(use & _AS_TEXT or self._version_in(field)) and not needs_values
+        return bool(use & _AS_TEXT or field in self._versions) and not needs_values
 
     def _stored(self, field: Field, *, is_nulled: bool) -> Reading | None:
         """A mix of JSON's numbers and strings is read as strings, unless it is only printed."""
@@ -205,9 +209,6 @@ class Conversions:
             return False
         return not (pa.types.is_temporal(kind := self._readings[field].type) or pa.types.is_boolean(kind))
 
-    def _version_in(self, field: Field) -> str | None:
-        return self._readings[field].version if field in self._readings else None
-
     def printed_fields(self) -> dict[str, list[Field]]:
         """Return the columns of the result that show fields as they are stored, each with those fields."""
         if self.plan.error:
@@ -219,16 +220,26 @@ class Conversions:
     def converts_numerals(self) -> bool:
         return any(map(self._has_numerals, filter(self.is_refused, self._convertible)))
 
-    def merged_versions(self) -> dict[Field, str | None]:
-        """Return the converted fields that the query also groups by or treats as text, if they may hold versions."""
+    def doubtful_versions(self) -> dict[Field, str]:
+        """Return the converted fields that may hold versions, except those that the query uses only as numbers."""
 
         def needs_spelling(fields: list[Field]) -> bool:
             plan = self._planner.plan(self._types | dict.fromkeys(fields, NUMBER_MARK))
             return bool(plan.error or plan.uses[NUMBER_MARK] & (Use.GROUP | Use.TEXT | _AS_TEXT))
 
         converted = filter(self._is_named if self.plan.error else self.is_refused, self._convertible)
-        suspects = sorted(filter(self._version_in, converted))
-        return {field: self._version_in(field) for field in self._culprits(suspects, needs_spelling)}
+        suspects = self._versions.keys() & converted
+        merged = self._culprits(sorted(suspects & self._numbers), needs_spelling)
+        return {field: self._versions[field] for field in sorted(suspects - self._numbers) + merged}
+
+    def topics_kept_apart(self) -> Iterator[str]:
+        """Yield the topics whose `_offset` makes every row unique in a place where the query looks for equal rows."""
+        offsets = {mark: topic for mark, (topic, path) in self._fields.items() if path == ("_offset",)}
+        for reads, compared in self.plan.groupings:
+            columns = [reads.keys() & map(offsets.get, marks) for marks in compared]
+            included = Counter(topic for topics in columns for topic in topics)
+            if included >= reads or any(len(topics) > 1 for topics in columns):  # the latter is a set operation
+                yield from included
 
 
 def _refuses_text(error: str) -> bool:

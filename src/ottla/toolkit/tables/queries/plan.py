@@ -10,9 +10,10 @@ The lists below name the uses that need no conversion. A use that nobody has tho
 
 import json
 import re
-from collections import defaultdict
-from collections.abc import Container, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterator, Sequence
 from enum import Flag, auto
+from itertools import permutations, product
 from typing import Any, Final
 
 type Node = dict[str, Any]
@@ -26,6 +27,7 @@ NUMBER_MARK: Final = "DECIMAL(29,7)"
 _CARRIES: Final = re.compile(
     r"LOGICAL_(PROJECTION|AGGREGATE_AND_GROUP_BY|WINDOW|UNNEST)|BOUND_UNNEST|struct_(extract|pack|insert)(_at)?|row"
     r"|(array|list)_extract|map_extract_value|first|last|any_value|list|array_agg|WINDOW_(LAG|LEAD|\w+_VALUE)"
+    r"|(array|list)_value|json_(array|object)"
 )
 _EQUALS: Final = re.compile(r"COMPARE_(EQUAL|NOTEQUAL|(NOT_)?(IN|DISTINCT_FROM))|(list_)?contains")
 _ORDERS: Final = re.compile(
@@ -56,6 +58,7 @@ class Use(Flag):
     """It needs to know which values are missing."""
     CAST = auto()
     ORDER = auto()
+    MEDIAN = auto()
     OTHER = auto()
 
 
@@ -71,7 +74,9 @@ class Plan:
         nodes: The operators and expressions.
         uses: The uses of each mark.
         equalities: The marks that are tested for equality with each other.
-        unions: The marks that meet in one column of a `union`, where DuckDB drops them.
+        unions: The marks that meet in one column of a `union`, or in one list, where DuckDB drops them.
+        groupings: For each operator, the reads that give it rows, and the marks of the values by which it groups them.
+        joins: The tables that meet in a join.
         ordered_texts: The names of the strings and JSON values without a mark that the query orders. That of a column
             which is not also selected is "BOUND_REF".
         extracted: For each path that `->>` reads without a cast, whether the result is tested for equality.
@@ -86,15 +91,22 @@ class Plan:
         self.uses: dict[str, Use] = defaultdict(lambda: Use(0))
         self.equalities: list[set[str]] = []
         self.unions: list[set[str]] = []
+        self.groupings: list[tuple[Counter[str], list[set[str]]]] = []
+        self._compared: list[set[str]] = []
+        self.joins: list[tuple[str, str]] = []
         self.ordered_texts: set[str] = set()
         self.extracted: dict[str, bool] = {}
         self.cast_constants: list[tuple[str, Node]] = []
         result = json.loads(text, object_hook=self._collect)
         self.error: str = result.get("error_message", "")
         self.refusal = f"Binder Error: {self.error}" if result.get("error_type") == "binder" else ""
+        self._ctes = {node["table_index"]: node["children"][0] for node in self.nodes if "ctename" in node}
         for node in self.nodes:
             if node.get("type") in ("LOGICAL_UNION", "LOGICAL_EXCEPT", "LOGICAL_INTERSECT"):
-                self._read_union(node)
+                for column in zip(*(child.get("expressions", ()) for child in node["children"]), strict=False):
+                    self._read_meeting(column)
+            elif name_of(node) in ("list_value", "array_value"):
+                self._read_meeting(node.get("children", ()))
         for node in self.nodes:
             if not self.is_implicit_cast(node):  # what uses its result uses the field
                 self._read(node)
@@ -118,14 +130,13 @@ class Plan:
     def _uncast(self, node: Node) -> Node:
         return self._uncast(node["children"][0]) if self.is_implicit_cast(node) else node
 
-    def _read_union(self, node: Node) -> None:
-        for column in zip(*(child.get("expressions", ()) for child in node["children"]), strict=False):
-            casts = list(filter(self.is_implicit_cast, column))
-            if any(_is_text(self._uncast(one)) for one in column):
-                for cast in casts:  # beside text such as `'total'`, a field becomes text whatever its type
-                    cast["is_meant"] = True
-            else:
-                self.unions.append({mark for cast in casts for mark in _marks_of(self._uncast(cast))})
+    def _read_meeting(self, values: Sequence[Node]) -> None:
+        casts = list(filter(self.is_implicit_cast, values))
+        if any(_is_text(self._uncast(one)) for one in values):
+            for cast in casts:  # beside text such as `'total'`, a field becomes text whatever its type
+                cast["is_meant"] = True
+        else:
+            self.unions.append({mark for cast in casts for mark in _marks_of(self._uncast(cast))})
 
     def _read(self, node: Node) -> None:
         name = name_of(node)
@@ -144,11 +155,34 @@ class Plan:
                 use = _use_by(node, key, position, is_cast=inner is not operand)
             for mark in marks:
                 self.uses[mark] |= use
+            if Use.GROUP in use:
+                self._compared.append(marks)
             if Use.ORDER in use and not marks and _is_text(operand):
                 self.ordered_texts.add(operand.get("alias") or name_of(operand))
             if _EXTRACTS_TEXT.fullmatch(name_of(inner)) and Use.CAST not in use:
                 path = _constant_text(inner["children"][1]) or ""
                 self.extracted[path] = self.extracted.get(path) or bool(_EQUALS.fullmatch(name))
+        if str(node.get("type")).startswith("LOGICAL_"):
+            self._read_operator(node)
+
+    def _read_operator(self, node: Node) -> None:
+        """Operators come in `nodes` after their own expressions, and after the operators from which they get rows."""
+        name, inputs = node["type"], node.get("children", [])
+        if name in ("LOGICAL_EXCEPT", "LOGICAL_INTERSECT"):  # with `all`, no `distinct` follows them
+            self._compared += map(_marks_of, inputs[0].get("expressions", ()))
+        if name.endswith(("_JOIN", "CROSS_PRODUCT")):  # also how DuckDB runs a subquery, but two counts are not joined
+            self.joins += [pair for one, other in permutations(inputs) for pair in product(one["rows"], other["reads"])]
+        elif name in ("LOGICAL_CTE_REF", "LOGICAL_MATERIALIZED_CTE"):  # a CTE counts only where it is used
+            inputs = inputs[1:] or [self._ctes[node["cte_index"]]]
+        is_source = not inputs or name in ("LOGICAL_GET", "LOGICAL_UNNEST")
+        own = Counter([node.get("function_data", {}).get("table", "")] if is_source else [])
+        # "reads" counts the tables below. "rows" omits those that cannot repeat a row: they filter, or give one value.
+        node["reads"] = sum((one["reads"] for one in inputs), own)
+        repeating = inputs[:1] if node.get("join_type") in ("MARK", "SEMI", "ANTI", "SINGLE") else inputs
+        rows = sum((one["rows"] for one in repeating), own)
+        node["rows"] = Counter() if node.get("groups") == [] else rows
+        self.groupings.append((rows, self._compared))
+        self._compared = []
 
     def _own_marks(self, marks: set[str], node: Node, position: int) -> set[str]:
         """Fields that meet in a `union` share their marks. But a use before the union is only that of one field."""
@@ -193,7 +227,7 @@ def _use_by(node: Node, key: str, position: int, *, is_cast: bool) -> Use:
     if _COUNTS.fullmatch(name):
         return Use.COUNT | grouping
     if _ORDERS.fullmatch(name) or (_PICKS.fullmatch(name) and position == 1):
-        return Use.ORDER
+        return Use.ORDER | Use.MEDIAN if name == "median" else Use.ORDER
     is_carried = _CARRIES.fullmatch(name) or _PICKS.fullmatch(name) or key in ("then_expr", "else_expr")
     return grouping if is_carried and not is_cast else Use.OTHER | grouping
 

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from itertools import count
+from itertools import count, permutations
 from tempfile import SpooledTemporaryFile
 from threading import Lock
 from typing import Any, Final
@@ -149,7 +149,9 @@ class _Attempt:
             with duckdb.connect(config={**_SETTINGS, "temp_directory": self._scratch}) as database:
                 database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false; SET lock_configuration = true")
                 relation, conversions = self._bind(database, named)
-                if self._topics.settle(self._opened) or self._check_plan(conversions):
+                has_unknown_join = conversions.plan.error and self._words.has("join")
+                joins = permutations(self._opened, 2) if has_unknown_join else conversions.plan.joins
+                if self._topics.settle(self._opened, joins) or self._check_plan(conversions):
                     return None
                 if unknown := self._unknown_names():
                     known = self._scans[0].listed_names
@@ -213,11 +215,11 @@ class _Attempt:
         if may_round and any([scan.prefer_doubles() for scan in self._scans]):
             return True
         self._problems = [f"DuckDB would round {rounding}"] if rounding else []
-        for (topic, path), version in conversions.merged_versions().items():
+        for (topic, path), version in conversions.doubtful_versions().items():
             self._problems.append(
-                f"{listed([path])} of {topic!r} may hold versions, such as {version!r}, and the query needs both their "
-                f"spelling and numbers; for numbers, add {type_option(path, 'double')} (for versions, "
-                f"add {type_option(path, 'string')} and cast where you need a number)"
+                f"{listed([path])} of {topic!r} may hold versions, such as {version!r}, but the query would read them "
+                f"as numbers; for numbers, add {type_option(path, 'double')} (for versions, "
+                f"add {type_option(path, 'string')}, and order or compare them as string_split(NAME, '.')::int[])"
             )
         return False
 

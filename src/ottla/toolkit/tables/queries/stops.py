@@ -4,7 +4,7 @@
 * Text is cast to be compared with numbers, which rounds `9.5` and turns `007` into 7.
 * A field of JSON text is ordered as text, and so is what `->>` returns.
 * A struct has the names of all its objects, so a question about one object's names gets a wrong answer.
-* Versions such as `3.1` and `3.10` become one number.
+* Versions such as `3.9` and `3.10` are ordered or merged as numbers.
 * Each row has its own `_offset`, so no two rows are duplicates.
 """
 
@@ -86,7 +86,7 @@ class Stops:
                 "the query asks for the names in objects, where each has the names of all others as nulls; "
                 f"to keep only its own, add {options_for(sparse)}"
             )
-        if Use.GROUP in self._uses(("_offset",)):
+        if self._topic in self._conversions.topics_kept_apart():
             yield (
                 f"* includes _offset, so no two rows of {topic!r} count as equal; name the columns, "
                 f"or write * exclude ({', '.join(RECORD_COLUMNS)})"

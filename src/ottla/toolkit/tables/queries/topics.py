@@ -5,7 +5,7 @@ it with a log of sales, `--from @-1h` is meant for the sales alone. But DuckDB n
 is therefore opened on a guess, and again if `settle` finds that the guess was wrong.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -68,8 +68,8 @@ class QueryTopics:
             self._scans[topic, is_whole] = self._open_topic(topic, selection, replace(self.options, latest=latest))
         return self._scans[topic, is_whole]
 
-    def settle(self, topics: Collection[str]) -> bool:
-        """Take all topics of the query, and return whether one of them must be opened again. Raises `TableError`."""
+    def settle(self, topics: Collection[str], joins: Iterable[tuple[str, str]]) -> bool:
+        """Take the query's topics and joins, and return whether a topic must be opened again. Raises `TableError`."""
         if strangers := self._named.difference(topics):
             raise TableError(f"--compacted or --not-compacted names {min(strangers)!r}, which the query does not read")
         if not self._is_cut:
@@ -79,6 +79,13 @@ class QueryTopics:
             raise UnknownPolicy(unknown[0], "a join reads all of a compacted topic, and only a range of other topics")
         before = list(map(self._is_whole, topics))
         self._has_log = not all(map(self._is_compacted, topics))
+        cuts_tables = self._selection.start != START and not self._has_log and self.options.latest is not False
+        for one, other in joins:
+            if cuts_tables and one != other and one in topics and other in topics:
+                raise TableError(
+                    f"--from would cut both compacted topics, {one!r} and {other!r}, so the join would lose rows; "
+                    "instead, write a condition on one topic, such as where NAME._timestamp >= now() - interval 1 day"
+                )
         return before != list(map(self._is_whole, topics))
 
     def _is_whole(self, topic: str) -> bool:
