@@ -184,8 +184,15 @@ def test_one_offset_is_a_doubt_although_only_the_other_partition_would_move(ottl
 
 def test_a_reset_says_that_it_creates_a_group(ottla):
     said = [ottla(f"groups reset biling --to 1 -t orders --strict {flag}").err for flag in ("--dry-run", "", "")]
-    assert "'biling' did not exist and would be created" in said[0]
-    assert said[1:] == ["group 'biling' did not exist and was created\n", ""]
+    kind = "as a consumer group, which a queue's workers cannot join; for a queue,"
+    assert f"'biling' did not exist and would be created {kind} add --share\n" in said[0]
+    assert said[1:] == [
+        f"group 'biling' did not exist and was created {kind} delete it and reset it with --share\n",
+        "",
+    ]
+    assert ottla("groups delete biling").code == 0
+    said = ottla("groups reset biling --to 1 -t orders --strict --share").err
+    assert said == "group 'biling' did not exist and was created as a queue (share group)\n"
 
 
 @pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})

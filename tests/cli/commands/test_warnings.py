@@ -5,7 +5,7 @@ import zlib
 import httpx
 import pytest
 
-from ottla.acls import CLUSTER_NAME, Acl, Operation, Resource
+from ottla.acls import CLUSTER_NAME, Acl, Operation, Permission, Resource
 from ottla.client import sync
 from tests.cli.harness import Ottla
 
@@ -112,3 +112,17 @@ def test_a_dry_run_predicts_a_missing_api(ottla, ottla_broker):
     ottla("acls add ann read --topic t")
     for command in ("topics trim t --before end", "groups forget g --topic t", "acls delete ann"):
         assert_predicted(ottla, command, "does not support it")
+
+
+@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "allow.everyone.if.no.acl.found": True})
+def test_a_user_with_few_permissions_is_told_which_one_is_missing(ottla, ottla_broker):
+    ottla_broker.create_topic("t", partitions=1)
+    assert ottla("groups list").err == ""
+    denied = [(Operation.WRITE, Resource.TOPIC, "*"), (Operation.ALL, Resource.CLUSTER, CLUSTER_NAME)]
+    acls = [Acl("User:ANONYMOUS", *one, permission=Permission.DENY) for one in denied]
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.create_acls([Acl("User:ANONYMOUS", Operation.READ, Resource.TOPIC, "t"), *acls])
+    refused = ottla("produce t", "v\n")
+    assert (refused.code, "cluster" in refused.err.lower()) == (1, False)
+    assert "needs the Write permission on topic 't'" in refused.err
+    assert "only the groups that you may describe" in ottla("groups list").err

@@ -3,8 +3,9 @@
 from playwright.sync_api import expect
 
 from ottla.client.sync import Admin, Producer
+from ottla.testing import EmbeddedBroker
 from tests.interop.console.actions import follow, row
-from tests.support.web import serve_with_http
+from tests.support.web import serve_with_http, standalone_console
 
 FREQUENT_CHECKS = {"log.retention.check.interval.ms": 500, "log.initial.task.delay.ms": 0}
 
@@ -39,3 +40,30 @@ def test_all_sections_are_in_view_on_a_narrow_screen(page, console):
     for link in links.all():
         expect(link).to_be_in_viewport(ratio=1)
     assert page.evaluate("document.documentElement.scrollWidth") == 400
+
+
+def test_the_tail_is_not_called_live_while_the_broker_is_away(page):
+    with EmbeddedBroker() as broker, standalone_console(broker.address) as console:
+        broker.create_topic("t", partitions=1)
+        page.goto(f"{console.url}/topics/t/tail")
+        badge = page.locator("#tail-state")
+        expect(badge).to_have_text("Live")
+        broker.stop()
+        expect(badge).to_have_text("Interrupted")
+        for button, text in (("Pause", "Paused"), ("Resume", "Interrupted")):
+            page.get_by_role("button", name=button).click()
+            assert (badge.inner_text(), "good" in badge.get_attribute("class")) == (text, False)
+        broker.start()
+        broker.produce("t", "back")
+        expect(row(page, "back")).to_be_visible()
+        expect(badge).to_have_text("Live")
+
+
+def test_the_tail_is_not_called_live_while_its_request_hangs(page, console, producer, topic):
+    page.clock.install()
+    page.goto(f"{console.url}/topics/{topic}/tail")
+    with page.expect_request("**/tail?*undecided*"):
+        page.route("**/tail?*", lambda route: None)
+    page.clock.run_for(6000)
+    expect(page.locator("#tail-state")).to_have_text("Interrupted")
+    expect(page.locator("#stale")).to_be_hidden()  # no request has failed yet

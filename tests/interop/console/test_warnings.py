@@ -150,9 +150,9 @@ def test_the_overview_shows_first_a_running_group_that_a_transaction_holds_back(
         local_console.clock.ahead_ms = 8 * 60_000
         first = page.locator("section", has_text="Groups furthest behind").locator("tbody tr").first
         expect(first).to_contain_text("ledger")
-        expect(first).to_contain_text("Held back")
+        expect(first).to_contain_text("May be held back")
         expect(first).to_contain_text("The transaction 'till' has been open for")
-        expect(page.locator(".stuck")).to_contain_text("The group ledger is held back.")
+        expect(page.locator(".stuck")).to_contain_text("The group ledger may be held back.")
         expect(page.locator(".message.good")).to_have_count(0)
         follow(page, "Abort the transaction")
         submit(page, "Abort transaction")

@@ -1,6 +1,7 @@
 """A confirmation is valid only for what the page has shown."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -108,5 +109,50 @@ def test_a_time_with_a_unit_is_refused_with_the_number_to_type(ottla_broker):
         assert "write 604800000" in (await submit(client, "/topics-create", name="u", settings="retention.ms=7d")).text
         resource = ConfigResource.topic("t")
         assert (await admin.describe_configs([resource]))[resource]["retention.ms"].is_default
+
+    run(ottla_broker, check)
+
+
+def notice_of(response):
+    return text_of(re.search(r'<p class="message good" role="status">.*?</p>', response.text)[0])
+
+
+def test_after_a_confirmed_step_the_notice_says_only_what_was_done(ottla_broker):
+    async def check(client, admin):
+        warning = await submit(client, "/topics-create", name="new", settings="retention.ms=7")
+        assert "Likely mistake" in warning.text
+        done = await confirm(client, warning)
+        assert (notice_of(done), "Likely mistake" in done.text) == ("Created topic new.", False)
+
+    run(ottla_broker, check)
+
+
+@pytest.mark.parametrize(
+    ("name", "notice"), [("g" * 400, f"Deleted group {'g' * 400}."), ("é" * 600, "Done.")], ids=len
+)
+def test_a_notice_is_never_cut_in_the_middle(ottla_broker, name, notice):
+    ottla_broker.create_topic("t", partitions=1)
+
+    async def check(client, admin):
+        await admin.groups.commit(name, {T0: 0})
+        assert notice_of(await submit(client, f"/groups/delete?id={name}")) == notice
+
+    run(ottla_broker, check)
+
+
+@pytest.mark.parametrize(
+    ("query", "kind", "group_type"),
+    [("", "a consumer group, which a queue's workers cannot join", "classic"), ("&share=on", "a queue", "share")],
+)
+def test_a_reset_says_which_kind_of_group_it_creates(ottla_broker, query, kind, group_type):
+    ottla_broker.create_topic("t", partitions=1, configs={REQUIRED: "new"})
+    path = f"/groups/reset?id=new&to=start{query}"
+
+    async def check(client, admin):
+        assert f"does not exist yet, so the reset creates it as {kind}" in text_of((await client.get(path)).text)
+        assert f"The group was created as {kind}" in notice_of(await submit(client, path))
+        assert (await admin.groups.describe(["new"]))["new"].group_type == group_type
+        assert "does not exist yet" not in (await client.get(path)).text
+        assert notice_of(await submit(client, path)) == "The offsets were reset."
 
     run(ottla_broker, check)

@@ -34,6 +34,7 @@ lazy from ottla.toolkit.manage.offset_reset import (
     ResetRefused,
     TopicRequired,
     apply_reset,
+    name_kind,
     plan_reset,
 )
 lazy from ottla.toolkit.manage.permissions import group_denial, require_api, topic_denials
@@ -120,7 +121,7 @@ def reset(
         for note in plan.notes:
             say(note)
         if plan.is_new and None in results.values():
-            say(f"group {name!r} did not exist and {'would be' if dry_run else 'was'} created")
+            _report_creation(name, is_share=plan.is_share, dry_run=dry_run)
         if dry_run:
             if skipped := sum(change.skipped for change in plan.changes):
                 effect, noun = ("discard", "waiting job") if plan.is_share else ("skip", "unread record")
@@ -129,6 +130,14 @@ def reset(
         return failed_rows((str(partition), error) for partition, error in results.items())
 
     run(work())
+
+
+def _report_creation(name: str, *, is_share: bool, dry_run: bool) -> None:
+    text = f"group {name!r} did not exist and {'would be' if dry_run else 'was'} created"
+    text += f" as {name_kind(is_share=is_share)}"
+    if not is_share:
+        text += "; for a queue, add --share" if dry_run else "; for a queue, delete it and reset it with --share"
+    say(text)
 
 
 def _print_changes(

@@ -46,7 +46,9 @@ from ottla.toolkit.manage.unread import (
     measure_in_detail,
 )
 from ottla.toolkit.manage.warning_text import up_to
+lazy from ottla.acls import Operation
 lazy from ottla.toolkit.manage.impact import impact_of_deleting
+lazy from ottla.toolkit.manage.permissions import cluster_denial
 
 HINT_SECONDS: Final = 5.0
 REMARKS: Final = ("missed", "blocked")
@@ -97,7 +99,7 @@ def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool,
 
     Two more columns appear where they apply. "blocked" marks a queue that has stopped behind one job. With --lag,
     "missed" counts the records that were deleted before the group read them. It is "partial" if records were also
-    deleted where the group has no commit. With --lag, a note names each open transaction that holds a group back.
+    deleted where the group has no commit. With --lag, a note names each open transaction that may hold a group back.
     """
 
     async def work() -> int:
@@ -117,6 +119,8 @@ def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool,
             if with_lag:
                 columns |= {"lag": "lag", "without commit": "partitions_without_commit"}
                 errors = await _add_lags(admin, rows, is_filtered=bool(states or types))
+            if await cluster_denial(admin, Operation.DESCRIBE):
+                say("without Describe on the cluster, this list has only the groups that you may describe")
             health = await find_blockages(admin, is_needed=any(row["type"] == SHARE for row in rows.values()))
         for name, row in rows.items():
             if blockages := health.blockages(name):

@@ -103,7 +103,8 @@ def _fingerprint(visit: Visit) -> str:
 @contextmanager
 def _stopping_at_doubts(visit: Visit) -> Iterator[None]:
     if is_confirmed(visit):
-        yield
+        with Doubts(lambda problem: None).applied():  # the visitor has read them, so the next page repeats none
+            yield
         return
     way_on = f"to go ahead, tick “{ANYWAY.label}”"
     if visit.form.get(ANYWAY.name):

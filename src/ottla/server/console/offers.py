@@ -38,6 +38,19 @@ class Offers:
         every = await forbidden_on_topics(self._admin, None)
         return not every or any(Operation.WRITE not in forbidden for forbidden in every.values())
 
+    async def page_of(self, topic: str, tab: str = "") -> str:
+        """Return the path of a topic's tab, or of the nearest page that the visitor may see."""
+        await self.ask_about_topics([topic])
+        return self.known_page_of(topic, tab) or "/topics"
+
+    def known_page_of(self, topic: str, tab: str = "") -> str | None:
+        """As `page_of`, for a topic that has been asked about. Return None if the visitor may see none of its pages."""
+        if not self.on_topic(topic, "DESCRIBE"):
+            return None
+        if not tab and not self.on_topic(topic, "READ"):  # the first tab shows records
+            tab = "/partitions"
+        return f"/topics/{topic}{tab}"
+
     def on_topic(self, topic: str, operation: str) -> bool:
         """Every page of a topic also needs Describe."""
         return {Operation[operation], Operation.DESCRIBE}.isdisjoint(self._on_topics.get(topic, ()))
@@ -50,5 +63,9 @@ class Offers:
 
     def can_delete(self, topic: str) -> bool:
         """Delete on the cluster covers every topic, but no broker reports it. A user with All on the cluster has it."""
-        has_all = all(map(self.on_cluster, ("DESCRIBE", "ALTER", "CLUSTER_ACTION")))
-        return has_all or self.on_topic(topic, "DELETE")
+        return self.has_all_on_cluster or self.on_topic(topic, "DELETE")
+
+    @property
+    def has_all_on_cluster(self) -> bool:
+        """Also true for a super user, and for everyone if authorization is off."""
+        return all(map(self.on_cluster, ("DESCRIBE", "ALTER", "CLUSTER_ACTION")))

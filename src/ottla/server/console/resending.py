@@ -32,6 +32,7 @@ from ottla.server.console.problems import EXPECTED, PageProblem, Rejected, expla
 from ottla.server.console.queries.browsing import RecordRow, Search, examine_all, row_of
 from ottla.server.console.queries.letters import is_receipt, read_letters
 from ottla.server.console.queries.writing import UsedSchemas
+from ottla.toolkit.manage.permissions import as_write_denial, writing_to
 from ottla.toolkit.search.decoding import Decoder
 from ottla.toolkit.search.fetching import Ranges, count, log_ranges, read_ranges
 from ottla.toolkit.search.unexamined import Unexamined
@@ -251,7 +252,8 @@ class Resend:
                 for record in run.records:
                     if record.offset in unsettled:
                         try:
-                            deliveries[record.offset] = await self._send(producer, record, number)
+                            with writing_to(self.plan.target):
+                                deliveries[record.offset] = await self._send(producer, record, number)
                         except _REFUSALS as error:
                             self._refuse(partition, record.offset, error)
                             unsettled.remove(record.offset)
@@ -288,7 +290,7 @@ class Resend:
                 self.sent += 1
             except KafkaError as error:
                 if isinstance(error, RefusedWithBatch) or not isinstance(error, _REFUSALS):
-                    failure = failure or error
+                    failure = failure or as_write_denial(error, self.plan.target)
                     continue
                 self._refuse(partition, offset, error)
             unsettled.remove(offset)

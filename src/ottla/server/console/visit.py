@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
@@ -24,7 +24,8 @@ from ottla.toolkit.manage.unread import certainly_missed, describe_partial_count
 from ottla.toolkit.search.parts import schema_format
 
 MAX_FIELDS: Final = 50
-MAX_NOTICE: Final = 250
+MAX_NOTICE_BYTES: Final = 3000
+"""A notice travels in a cookie, which must fit the 4 KiB that nginx allows for a response's headers."""
 INT32_MAX: Final = 2**31 - 1
 INT64_MAX: Final = 2**63 - 1
 
@@ -47,6 +48,15 @@ def parse_integer(label: str, text: str, minimum: int = 0, maximum: int = INT32_
         if minimum <= value <= maximum:
             return value
     raise Rejected(f"{label}: expected a whole number from {minimum} to {maximum:,}, got {text[:40]!r}")
+
+
+def _as_cookie(messages: Sequence[str]) -> str:
+    """Join and quote messages. If they are too long, drop whole ones, because half of a command would mislead."""
+    for count in range(len(messages), 0, -1):
+        value = quote(" ".join(messages[:count]).strip(), safe="")
+        if len(value) <= MAX_NOTICE_BYTES:
+            return value
+    return "Done."  # the first message, which says what was done, has a very long name in it
 
 
 _TEMPLATES: Final = Environment(
@@ -130,6 +140,19 @@ class Visit:
             working.cancel()
             watching.cancel()
 
+    @property
+    def may_miss_groups(self) -> bool:
+        """Whether a list of groups may be incomplete. With Describe on the cluster, a broker lists them all."""
+        return not self.offers.on_cluster("DESCRIBE")
+
+    @property
+    def may_miss_others(self) -> bool:
+        """Whether a list of topics, transactions or subjects may be incomplete.
+
+        No permission on the cluster rules that out, and no broker tells a user that it is a super user.
+        """
+        return self.session.user is not None or not self.offers.has_all_on_cluster
+
     def registry(self) -> RegistryClient | None:
         """Return a client of the schema registry, if there is one. Raises `MissingExtra`."""
         if self.settings.registry is None:
@@ -172,10 +195,10 @@ class Visit:
     def redirect(self, target: str, notice: str = "", *, warning: str = "") -> Response:
         """Continue at another page, which shows `notice`, this request's doubts and `warning` once."""
         response = RedirectResponse(self.relative(target), 303)
-        notice = " ".join([notice, *(f"Likely mistake: {doubt}." for doubt in self.doubts)]).strip()
-        for name, text in (("notice", notice), ("warning", warning)):
-            if text:
-                self.set_cookie(response, name, quote(text[:MAX_NOTICE], safe=""))
+        doubts = [f"Likely mistake: {doubt}." for doubt in self.doubts]
+        for name, messages in (("notice", [notice, *doubts]), ("warning", [warning])):
+            if value := _as_cookie(messages):
+                self.set_cookie(response, name, value)
         return response
 
     def set_cookie(self, response: Response, purpose: str, value: str, path: str | None = "/") -> None:

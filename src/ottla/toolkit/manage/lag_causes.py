@@ -20,7 +20,7 @@ from ottla.client.requests.list_offsets import available_offsets
 from ottla.common.health.report import ReportedProblem
 from ottla.common.inputs.times import format_time
 from ottla.common.inputs.wording import some
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, UnsupportedVersion
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.toolkit.manage.backlog import find_without_records
 from ottla.toolkit.manage.health import ClusterHealth
@@ -35,6 +35,8 @@ type _Transaction = TransactionDescription
 MAX_SECONDS: Final = 3.0
 STUCK_MS: Final = 60_000
 """Waiting for a transaction is normal. But with Kafka's default timeout, no transaction is open for this long."""
+_UNFINISHED: Final = ("Ongoing", "PrepareCommit", "PrepareAbort")
+"""The states of a transaction for which readers wait."""
 _REBALANCING: Final = ("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling")
 _RUNNING: Final = ("Stable", *_REBALANCING)
 
@@ -52,6 +54,7 @@ class Cause(NamedTuple):
     """One cause. `transaction` is the open one, if the user may describe it.
 
     `is_stuck` means that the group is running, and has read up to a transaction that has been open for `STUCK_MS`.
+    It then waits if it reads only committed records, which no broker knows.
     `may_be_stuck` means that it is running, and that the transaction's age is unknown.
     """
 
@@ -74,10 +77,6 @@ class _OpenTransaction(NamedTuple):
 
     start_offset: int
     owner: _Transaction | None
-
-    def age_ms(self, now_ms: int) -> int:
-        """Return 0 if the age is unknown."""
-        return max(0, now_ms - self.owner.start_time_ms) if self.owner and self.owner.start_time_ms else 0
 
 
 type _OpenTransactions = Mapping[TopicPartition, _OpenTransaction]
@@ -106,7 +105,7 @@ async def find_held_groups(
     ends = await available_offsets(admin.cluster, partitions_of(topics) if measured else (), LATEST_TIMESTAMP)
     found = await _find_open_transactions(admin, ends)
     rows = {one.group_id: {row.partition: row for row in one.partitions} | more.awaited for one, more in measured}
-    if any(one.owner is None or one.age_ms(now_ms) > STUCK_MS for one in found.values()):
+    if any(one.owner is None or _age_ms(one.owner, now_ms) > STUCK_MS for one in found.values()):
         # A group that has waited since its start has no commit there, so only its members show that it reads the
         # partition. That takes a request for each group, so it is asked only now.
         running = [one.group_id for one, _ in measured if one.state in _RUNNING and one.error is None]
@@ -117,6 +116,33 @@ async def find_held_groups(
         one.group_id: await _causes_among_transactions(admin, one.state, rows[one.group_id].values(), found, now_ms)
         for one, _ in measured
     }
+
+
+async def find_old_transactions(admin: Admin, now_ms: int) -> list[TransactionDescription] | None:
+    """Return the visible transactions that are older than `STUCK_MS`, oldest first, or None if the search fails.
+
+    This asks the coordinators, because the groups do not reveal every reader that waits. A consumer that uses `assign`
+    is in no group, and a transaction that holds only a group's offsets blocks no partition that the group reads.
+    """
+    try:
+        async with asyncio.timeout(MAX_SECONDS):
+            try:
+                listed = await admin.transactions.list_transactions(states=_UNFINISHED, min_duration_ms=STUCK_MS)
+            except UnsupportedVersion:  # Kafka before 3.8 cannot filter by age
+                listed = await admin.transactions.list_transactions(states=_UNFINISHED)
+            described = await asyncio.gather(*(admin.transactions.describe(one.transactional_id) for one in listed))
+    except UnsupportedVersion:
+        return []
+    except KafkaError, TimeoutError:
+        return None
+    # A producer may have ended its transaction, and begun the next one, since it was listed.
+    old = [one for one in described if one.state in _UNFINISHED and _age_ms(one, now_ms) > STUCK_MS]
+    return sorted(old, key=lambda one: _age_ms(one, now_ms), reverse=True)
+
+
+def _age_ms(transaction: TransactionDescription | None, now_ms: int) -> int:
+    """Return 0 if the age is unknown."""
+    return max(0, now_ms - transaction.start_time_ms) if transaction and transaction.start_time_ms else 0
 
 
 def describe_blockage(problem: ReportedProblem) -> str:
@@ -214,7 +240,7 @@ async def _causes_among_transactions(
     for name, held_rows in held.items():
         effect = f"holds back readers of committed records in {some(sorted(row.partition for row in held_rows))}"
         transaction = found[held_rows[0].partition]
-        age_ms = transaction.age_ms(now_ms)
+        age_ms = _age_ms(transaction.owner, now_ms)
         text = f"the transaction {name!r} has been open for {age_ms // 1000:,} s, and {effect}"
         if name is None:
             text = f"an open transaction {effect}; see `ottla transactions list`"

@@ -89,6 +89,11 @@ class ResetPlan(NamedTuple):
     positions: GroupPositions
 
 
+def name_kind(*, is_share: bool) -> str:
+    """Name the kind of group that a reset creates. The first reset fixes it, and clients of the other kind fail."""
+    return "a queue (share group)" if is_share else "a consumer group, which a queue's workers cannot join"
+
+
 async def plan_reset(
     admin: Admin,
     name: str,

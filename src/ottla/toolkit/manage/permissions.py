@@ -3,8 +3,8 @@
 A dry run predicts its refusals from this, and the console hides what would fail.
 """
 
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from functools import cache
 from typing import Final
 
@@ -95,6 +95,25 @@ async def cluster_denial(admin: Admin, operation: Operation) -> KafkaError | Non
     if operation in await forbidden_on_cluster(admin):
         return ClusterAuthorizationFailed(_lacking(operation, "the cluster"))
     return None
+
+
+def as_write_denial(error: KafkaError, topic: str) -> KafkaError:
+    """Name the permission that a refused write lacks. Return any other error as it is.
+
+    A user who may write to no topic is already refused a producer id, with an error that blames the cluster.
+    """
+    if isinstance(error, ClusterAuthorizationFailed | TopicAuthorizationFailed):
+        return TopicAuthorizationFailed(_lacking(Operation.WRITE, f"topic {topic!r}"))
+    return error
+
+
+@contextmanager
+def writing_to(topic: str) -> Iterator[None]:
+    """Apply `as_write_denial` to a block that needs no other permission than Write on the topic."""
+    try:
+        yield
+    except (ClusterAuthorizationFailed, TopicAuthorizationFailed) as error:
+        raise as_write_denial(error, topic) from None
 
 
 def _lacking(operation: Operation, resource: str) -> str:

@@ -3,9 +3,10 @@
 import time
 
 from ottla.cli.common.output import count_text, print_json, say, say_error
-from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.errors import ClusterAuthorizationFailed, KafkaError, UnknownTopicOrPartition
 from ottla.toolkit.errors import Refused, describe_error
 from ottla.toolkit.loading.sending import REJECTIONS, TopicSender
+lazy from ottla.toolkit.manage.permissions import as_write_denial
 
 
 class ProduceReport:
@@ -25,6 +26,8 @@ class ProduceReport:
 
     def show(self, problem: Exception | None = None, *, is_interrupted: bool = False) -> None:
         """Print the summary and the error, if any. --quiet suppresses only a successful summary."""
+        if isinstance(problem, ClusterAuthorizationFailed):
+            problem = as_write_denial(problem, self._topic)
         producer = self._producer
         seconds = time.monotonic() - self._started
         is_uncommitted = self._is_atomic and (problem is not None or is_interrupted)

@@ -28,6 +28,7 @@ from ottla.toolkit.manage.offset_reset import (
     ResetPlan,
     ResetRefused,
     apply_reset,
+    name_kind,
     plan_reset,
 )
 from ottla.toolkit.manage.permissions import topic_denials
@@ -85,7 +86,7 @@ async def offsets(visit: Visit) -> Response:
         group = await _describe(visit)
     except GroupIdNotFound:
         if topic := visit.text("topic"):  # a problem links to a group, which the topic may not require any more
-            return visit.redirect(url(f"/topics/{topic}/consumers"))
+            return visit.redirect(url(await visit.offers.page_of(topic, "/consumers")))
         raise
     owners: defaultdict[TopicPartition, list[str]] = defaultdict(list)
     for member in group.members:
@@ -125,7 +126,7 @@ async def reset(visit: Visit) -> Response:
     plan = problem = None
     if visit.is_post:
         try:
-            return await _apply(visit, is_share=is_share)
+            return await _apply(visit, is_new=group.state == NOT_STARTED, is_share=is_share)
         except PlanOutdated as error:
             problem = explain(Rejected(f"{sentence(str(error))} Check this new preview.", 409))
     try:
@@ -144,6 +145,7 @@ async def reset(visit: Visit) -> Response:
         plan=plan,
         plan_text=plan and _format_plan(plan),
         action=plan and _name_action(visit, plan),
+        kind=name_kind(is_share=is_share),
         problem=problem,
     )
 
@@ -156,12 +158,13 @@ def _name_action(visit: Visit, plan: ResetPlan) -> str:
     return f"Move the group {destination} in {count_text(len(plan.changes), 'partition')}"
 
 
-async def _apply(visit: Visit, *, is_share: bool) -> Response:
+async def _apply(visit: Visit, *, is_new: bool, is_share: bool) -> Response:
     offsets, positions = _parse_plan(visit.text("plan"))
     results = await apply_reset(visit.admin, visit.text("id"), offsets, positions, is_share=is_share)
     if failed := [f"{partition}: {error}" for partition, error in results.items() if error is not None]:
         raise Rejected(f"{len(failed)} of {len(results)} offsets were not reset. {failed[0]}")
-    return visit.redirect(_home(visit), "The offsets were reset.")
+    created = f" The group was created as {name_kind(is_share=is_share)}." if is_new else ""
+    return visit.redirect(_home(visit), f"The offsets were reset.{created}")
 
 
 async def _preview(visit: Visit, *, is_share: bool) -> ResetPlan | None:

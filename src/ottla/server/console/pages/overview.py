@@ -6,6 +6,8 @@ from typing import Final
 
 from starlette.responses import Response
 
+from ottla.client.admin.transactions import TransactionDescription
+from ottla.model import OFFSETS_TOPIC
 from ottla.server.console.charts import line_chart
 from ottla.server.console.queries.lag import GroupRow
 from ottla.server.console.visit import Visit
@@ -46,8 +48,15 @@ async def show(visit: Visit) -> Response:
         with_missed=with_missed,
         stuck=stuck,
         may_be_stuck=may_be_stuck,
-        looks_well=not (offline or with_missed or stuck or may_be_stuck),
+        old_transactions=[(one, _written_by(one)) for one in activity.old_transactions or ()],
+        looks_well=activity.old_transactions == [] and not (offline or with_missed or stuck or may_be_stuck),
     )
+
+
+def _written_by(transaction: TransactionDescription) -> list[str]:
+    """Name the topics of a transaction. The broker has left out those that the visitor may not describe."""
+    topics = sorted({partition.topic for partition in transaction.partitions})
+    return ["a group's offsets" if topic == OFFSETS_TOPIC else topic for topic in topics]
 
 
 def _urgency(visit: Visit, group: GroupRow) -> tuple[bool, int, bool, int]:

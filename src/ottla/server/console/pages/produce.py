@@ -20,6 +20,7 @@ from ottla.server.console.pages.topics import check_not_mirror
 from ottla.server.console.queries.writing import ChosenSchema, stored_schema, subject_schema
 from ottla.server.console.resending import PRODUCER
 from ottla.server.console.visit import Visit, parse_integer, url
+from ottla.toolkit.manage.permissions import writing_to
 from ottla.toolkit.manage.rules import check_written_by_hand
 from ottla.toolkit.search.decoding import Decoder
 from ottla.toolkit.search.parts import ENVELOPE, MESSAGE_PACK
@@ -70,7 +71,8 @@ class _Schemas:
 
 
 async def produce(visit: Visit) -> Response:
-    topic = await visit.admin.describe_topic(visit.text("topic"))
+    with writing_to(visit.text("topic")):
+        topic = await visit.admin.describe_topic(visit.text("topic"))
     await check_not_mirror(visit, topic)
     sample = await sample_topic(visit.admin, topic)
     schemas = {part: await _schemas_for(visit, topic, part, sample.with_schema.get(part)) for part in ("key", "value")}
@@ -92,7 +94,7 @@ async def produce(visit: Visit) -> Response:
         PARTITION._replace(hint=_OTHER_PARTITIONER) if sample.has_other_partitioner else PARTITION,
     ]
     note = schemas["value"].doubt or schemas["key"].doubt or await _wrapper_note(sample)
-    form = Form("Produce record", url(f"/topics/{topic.name}"), fields, topic.name, note=note)
+    form = Form("Produce record", url(await visit.offers.page_of(topic.name)), fields, topic.name, note=note)
     return await run_form(visit, form, submit)
 
 
@@ -118,13 +120,15 @@ async def send(
     """Produce a record to the form's partition, or else to `partition` or that of its key. Continue at its topic."""
     text = visit.form.get("partition", "").strip()  # the path of a resent record has one too
     partition = parse_integer("partition", text, 0, len(topic.partitions) - 1) if text else partition
+    next_page = url(await visit.offers.page_of(topic.name))  # first, so that its failure cannot hide a write
     async with Producer(visit.session.bootstrap, settings=PRODUCER, cluster=visit.admin.cluster.settings) as producer:
-        written = await producer.send_and_wait(topic.name, value, key=key, partition=partition, headers=headers)
+        with writing_to(topic.name):
+            written = await producer.send_and_wait(topic.name, value, key=key, partition=partition, headers=headers)
     notice = f"Produced to partition {written.partition} at offset {written.offset}."
     is_hashed = key is not None and partition is None and len(topic.partitions) > 1
     if is_hashed and (await sample_topic(visit.admin, topic)).has_other_partitioner:
         notice += _MAY_MISS_KEY
-    return visit.redirect(url(f"/topics/{topic.name}"), notice)
+    return visit.redirect(next_page, notice)
 
 
 async def _schemas_for(visit: Visit, topic: TopicInfo, part: str, sample: Record | None) -> _Schemas:

@@ -24,7 +24,9 @@ from ottla.server.console.queries.writing import UsedSchemas, stored_schema
 from ottla.server.console.resending import Phase, ResendPlan
 from ottla.server.console.visit import Visit, url
 from ottla.toolkit.manage.impact import Impact
+from ottla.toolkit.manage.permissions import writing_to
 from ottla.toolkit.manage.rules import check_not_internal
+from ottla.toolkit.manage.topic_settings import mirror_source
 from ottla.toolkit.search.fetching import committed_ranges
 from ottla.toolkit.search.parts import Part
 
@@ -67,7 +69,9 @@ async def one(visit: Visit) -> Response:
             visit, target, edited["key"], value, headers, run.partition.partition if stays else None
         )
 
-    fields = [FormField("target", "Send to topic", value=source.name, is_required=True)]
+    await visit.offers.ask_about_topics([source.name])
+    is_writable = visit.offers.on_topic(source.name, "WRITE") and not await mirror_source(visit.admin, source.name)
+    fields = [FormField("target", "Send to topic", value=source.name if is_writable else "", is_required=True)]
     for name, editor in editors.items():
         fields.append(FormField(name, name.title(), "textarea" if editor.encode else "note", editor.text, editor.hint))
         fields.append(FormField(f"{name}_form", "", "hidden", editor.hint))
@@ -130,7 +134,8 @@ async def _target(visit: Visit) -> TopicInfo:
     """Return the topic to send to, which is never created on the way. Raises `InvalidFields`."""
     try:
         name = visit.text("target").strip()
-        target = await visit.admin.describe_topic(name)
+        with writing_to(name):
+            target = await visit.admin.describe_topic(name)
         check_not_internal(name, "writing to")
         await check_not_mirror(visit, target)
     except EXPECTED as error:
@@ -169,7 +174,7 @@ async def matches(visit: Visit) -> Response:
             hint="Within one topic, it is always kept. Otherwise its key decides.",
         ),
     ]
-    back = url(f"/topics/{source.name}", **visit.request.query_params)
+    back = url(await visit.offers.page_of(source.name), **visit.request.query_params)
     return await run_form(visit, Form("Preview resend", back, fields, description), submit)
 
 
@@ -200,5 +205,6 @@ async def progress(visit: Visit) -> Response:
         return visit.redirect(url("/resends", id=job.id))
     outcomes = {row.write: Outcome.COMMITTED for row in job.rows}
     marks_raw = bool(impact.harms) and await selection.has_schema(visit, job.plan.target)
+    await visit.offers.ask_about_topics([job.plan.source.name, job.plan.target])
     status = 400 if is_unconfirmed else 200
     return visit.render("resend.html", status, job=job, doubt=impact.text, marks_raw=marks_raw, outcomes=outcomes)

@@ -158,7 +158,7 @@ async def edit_setting(visit: Visit) -> Response:
     entry = (await _settings_of(visit)).get(name)
     if entry is None:
         raise Rejected(f"Topics have no setting {name!r}.", 404)
-    back = url(f"/topics/{topic}/settings")
+    back = url(await visit.offers.page_of(topic, "/settings"))
 
     async def submit() -> Response:
         value = None if visit.form.get("reset") else collect_settings([(name, visit.text("value").strip())])[name]
@@ -203,7 +203,7 @@ async def create(visit: Visit) -> Response:
         )
         with suppress(KafkaError):
             await visit.admin.cluster.topic(name)  # waits until the broker knows it
-        return visit.redirect(url(f"/topics/{name}"), f"Created topic {name}.")
+        return visit.redirect(url(await visit.offers.page_of(name)), f"Created topic {name}.")
 
     fields = [
         FormField("name", "Name", hint="Letters, digits, dots, underscores and hyphens.", is_required=True),
@@ -235,7 +235,7 @@ async def empty(visit: Visit) -> Response:
     await check_not_mirror(visit, topic)
     if refusal := await trim_refusal(visit.admin, topic):
         raise Rejected(f"{refusal.message}.")
-    back = url(f"/topics/{topic.name}")
+    back = url(await visit.offers.page_of(topic.name))
 
     async def submit() -> Response:
         await _check_deletion(visit, topic)
@@ -267,7 +267,7 @@ async def delete(visit: Visit) -> Response:
         return await _changed(visit, "/topics", f"Deleted topic {name}.")
 
     warning = "All of its records are deleted permanently."
-    form = Form("Delete topic", url(f"/topics/{name}"), [_CONFIRM], name, warning)
+    form = Form("Delete topic", url(await visit.offers.page_of(name)), [_CONFIRM], name, warning)
     return await run_form(visit, await _with_loss(visit, form, topic), submit)
 
 

@@ -5,6 +5,7 @@ from collections import Counter, deque
 from typing import Final
 
 from ottla.client.admin.admin import Admin
+from ottla.client.admin.transactions import TransactionDescription
 from ottla.client.network.metadata import TopicInfo
 from ottla.common.clock import Clock
 from ottla.errors import UnsupportedVersion
@@ -12,6 +13,7 @@ from ottla.model import LATEST_TIMESTAMP
 from ottla.server.console.charts import Sample
 from ottla.server.console.queries.lag import GroupRow, list_groups
 from ottla.server.console.queries.partitions import Offsets, all_topics, offsets_at
+from ottla.toolkit.manage.lag_causes import find_old_transactions
 from ottla.toolkit.manage.sizes import partitions_of
 
 REGISTRY_TOPIC: Final = "_schemas"
@@ -33,6 +35,8 @@ class Activity:
         self.topics: list[TopicInfo] = []
         self.groups: list[GroupRow] = []
         self.lists_groups = True
+        self.old_transactions: list[TransactionDescription] | None = None
+        """None if they could not be listed."""
         self.rates: dict[str, float] | None = None
         self.throughput: deque[Sample] = deque()
         self.lag: deque[Sample] = deque()
@@ -48,6 +52,7 @@ class Activity:
                 groups, self.lists_groups = await list_groups(self._admin, self._clock.wall_ms()), True
             except UnsupportedVersion:
                 groups, self.lists_groups = [], False
+            self.old_transactions = await find_old_transactions(self._admin, self._clock.wall_ms())
             ends = await offsets_at(self._admin, partitions_of(topics), LATEST_TIMESTAMP)
             self.topics, self.groups = topics, groups
             self._record(ends, self._clock.wall_ms(), pause_ms)

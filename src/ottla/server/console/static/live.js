@@ -4,6 +4,7 @@ import { adoptWarnings } from "./records.js";
 
 const MAX_TAIL_ROWS = 500;
 const MAX_UNDECIDED = 100; // per poll, since proxies limit the length of a URL
+const LATE_MS = 5000; // a poll can hang for long before it fails
 const IDLE_FACTOR = 5; // slow pages are polled less often, which bounds the load on the cluster
 
 const scrollable = (parent) => [parent, ...parent.querySelectorAll(".card, .scroller, .tabs, pre")];
@@ -42,7 +43,29 @@ async function refresh() {
 
 function startTail(tail) {
   const body = tail.querySelector("tbody");
-  let [received, skipped, hasGap, isPaused] = [0, 0, false, false];
+  let [received, skipped, hasGap, isPaused, isAnswered] = [0, 0, false, false, true];
+
+  function showState() {
+    const [text, tone] = isPaused ? ["Paused", ""] : isAnswered ? ["Live", "good"] : ["Interrupted", "bad"];
+    Object.assign(find("#tail-state"), { textContent: text, className: `badge ${tone}` });
+  }
+
+  function setAnswered(value) {
+    isAnswered = value;
+    showState();
+  }
+
+  async function loadTail(url) {
+    const timer = setTimeout(setAnswered, LATE_MS, false);
+    let fresh = null;
+    try {
+      fresh = (await load(url)).querySelector("#tail");
+      return fresh;
+    } finally {
+      clearTimeout(timer);
+      setAnswered(fresh !== null);
+    }
+  }
 
   // The address holds the position, so that the tail continues there after a reload, after Back and after a new login.
   function advance({ dataset }) {
@@ -60,13 +83,12 @@ function startTail(tail) {
   find("#pause").addEventListener("click", () => {
     isPaused = !isPaused;
     find("#pause").textContent = isPaused ? "Resume" : "Pause";
-    find("#tail-state").textContent = isPaused ? "Paused" : "Live";
-    find("#tail-state").classList.toggle("good", !isPaused);
+    showState();
   });
   poll(() => 0.5, async () => {
     const undecided = [...body.querySelectorAll("[data-outcome=open], [data-outcome=unknown]")].slice(-MAX_UNDECIDED);
     const url = `${location.pathname}${location.search}&undecided=${undecided.map((badge) => badge.dataset.write).join("_")}`;
-    const fresh = !isPaused && (await load(url)).querySelector("#tail");
+    const fresh = !isPaused && (await loadTail(url));
     if (!fresh || isPaused) return;
     adoptWarnings(fresh);
     const decided = new Map([...fresh.querySelector("#outcomes").children].map((badge) => [badge.dataset.write, badge]));
