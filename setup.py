@@ -111,6 +111,7 @@ COMPILED: Final = (
     "client/worker/batch_schedule.py",
     "client/worker/jobs.py",
     "client/worker/ledger.py",
+    "client/worker/meter.py",
     "client/worker/schedule.py",
     "client/worker/stage/outputs.py",
     "server/dialects/stream.py",

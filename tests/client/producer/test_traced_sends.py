@@ -6,23 +6,17 @@ import threading
 
 import pytest
 from opentelemetry import baggage, context, trace
-from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from ottla.client import Producer, sync
 from ottla.errors import MessageTooLarge
+from tests.support.spans import collect_spans
 
 FOREIGN = b"00-00000000000000000000000000000af7-000000000000b7ad-01"
 
 
 @pytest.fixture
 def spans(monkeypatch):
-    """Return a function that lists the finished spans. A process could set its global provider only once."""
-    provider, exporter = TracerProvider(shutdown_on_exit=False), InMemorySpanExporter()
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)
-    return exporter.get_finished_spans
+    return collect_spans(monkeypatch)
 
 
 @pytest.fixture(params=[Producer, sync.Producer, sync.LazyProducer], ids=["asyncio", "blocking", "lazy"])

@@ -1,5 +1,6 @@
 """A dead-letter topic keeps its letters, unless somebody has given it a limit."""
 
+import random
 from contextlib import ExitStack
 
 import pytest
@@ -12,6 +13,7 @@ from tests.client.worker.queues import with_acls
 
 KINDS = ["process", "transform", "queue"]
 FOR_EVER, ONE_WEEK = "-1", "604800000"
+DEFAULT_SIZE_LIMIT = 1_048_588
 
 
 def refuse(_):
@@ -39,10 +41,64 @@ def run(broker, kind="process", handler=refuse, **settings):
             consumer.process(handler, **options)
 
 
-def retention_of(broker, topic):
+def setting_of(broker, topic, name):
     resource = ConfigResource.topic(topic)
     with sync.Admin(broker.address) as admin:
-        return admin.describe_configs([resource])[resource]["retention.ms"].value
+        return admin.describe_configs([resource])[resource][name].value
+
+
+def retention_of(broker, topic):
+    return setting_of(broker, topic, "retention.ms")
+
+
+def size_limit_of(broker, topic="dead"):
+    return int(setting_of(broker, topic, "max.message.bytes"))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("limit", "expected"), [(6_000_000, 6_010_240), (500, 1_058_828), (2**31 - 1, 2**31 - 1)])
+def test_a_new_topic_has_room_for_the_largest_record_of_the_input(ottla_broker, kind, limit, expected):
+    ottla_broker.create_topic("t", configs={"max.message.bytes": str(limit)})
+    ottla_broker.create_topic("other", configs={"max.message.bytes": "9000000"})
+    run(ottla_broker, kind)
+    assert size_limit_of(ottla_broker) == expected
+
+
+@pytest.mark.parametrize("choice", ["pattern", "assignment"])
+def test_a_large_bad_record_of_any_input_is_stored(ottla_broker, choice):
+    ottla_broker.create_topic("t1")
+    ottla_broker.create_topic("t2", configs={"max.message.bytes": "3000000"})
+    ottla_broker.produce("t2", large := random.Random(1).randbytes(2_000_000))
+    with sync.Consumer(ottla_broker.address, group="g", cluster=ClusterSettings(api_timeout_ms=10_000)) as consumer:
+        if choice == "pattern":
+            consumer.subscribe(pattern="t.")
+        else:
+            consumer.assign_topics("t1", "t2")
+        consumer.process(refuse, on_error=DeadLetters("dead", bad=LookupError), until_end=True)
+    assert [letter.value for letter in ottla_broker.records("dead")] == [large]
+
+
+def test_an_existing_topic_keeps_its_size_limit(ottla_broker):
+    ottla_broker.create_topic("t", configs={"max.message.bytes": "6000000"})
+    ottla_broker.create_topic("dead")
+    run(ottla_broker)
+    assert size_limit_of(ottla_broker) == DEFAULT_SIZE_LIMIT
+
+
+@with_acls
+def test_a_worker_that_may_not_read_the_inputs_settings_creates_the_topic_with_the_default_size(ottla_broker):
+    ottla_broker.create_topic("t", configs={"max.message.bytes": "6000000"})
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.acls.create([Acl("User:ANONYMOUS", Operation.READ, Resource.TOPIC, "t")])
+    run(ottla_broker)
+    assert (size_limit_of(ottla_broker), retention_of(ottla_broker, "dead")) == (DEFAULT_SIZE_LIMIT, FOR_EVER)
+
+
+def test_a_size_that_the_broker_refuses_is_left_out(ottla_broker, monkeypatch, caplog):
+    monkeypatch.setattr("ottla.client.worker.letters.topic.HEADERS_BYTES", -2_000_000)  # the limit becomes invalid
+    run(ottla_broker, handler=lambda _: None)
+    assert (size_limit_of(ottla_broker), retention_of(ottla_broker, "dead")) == (DEFAULT_SIZE_LIMIT, FOR_EVER)
+    assert not caplog.records
 
 
 @pytest.mark.ottla({"num.partitions": 3})
@@ -100,6 +156,7 @@ def test_a_topic_that_is_deleted_under_a_worker_is_created_again_without_expiry(
     ottla_broker.produce("t", "bad")
     run(ottla_broker, handler=handle)
     assert (len(ottla_broker.records("dead")), retention_of(ottla_broker, "dead")) == (1, FOR_EVER)
+    assert size_limit_of(ottla_broker) > DEFAULT_SIZE_LIMIT
 
 
 @pytest.mark.slow

@@ -70,7 +70,7 @@ class Program:
         self.is_stuck, loop = asyncio.Event(), asyncio.get_running_loop()
         self.running = self.most_at_once = 0
         async with AsyncExitStack() as stack:
-            options = dict(self._options)
+            options = {"outdated": "run", **self._options}  # the letters' original topic does not exist
             if self._is_stage:
                 producer = Producer(PLAIN_ADDRESS, settings=ProducerSettings(transactional_id="replay"), clock=loop)
                 options["producer"] = await stack.enter_async_context(producer)

@@ -15,10 +15,21 @@ from tests.simulation.applications.batches import choose_handler
 from tests.simulation.applications.process import Application, Bug, WorkerApplication
 from tests.simulation.applications.processors import DEAD, BadRecord, read_committed
 from tests.simulation.applications.producers import FATAL_ERRORS, new_producer
+from tests.simulation.applications.scripted import Script
 from tests.simulation.applications.stages import OUTPUT
 from tests.simulation.model import require
 
-ORIGIN = "orders"
+ORDERS = "orders"
+"""It does not exist, so its letters cannot be checked, and run."""
+DOCUMENTS = "documents"
+DOCUMENT_SETTINGS = {"cleanup.policy": "compact", "segment.ms": 1000, "min.cleanable.dirty.ratio": 0}
+DOCUMENT_COUNT = 400
+"""More than any run has letters."""
+
+
+def document_key(offset):
+    """Every fifth record revises one document, and so does the last. Each other record is the only one of its key."""
+    return b"revised" if offset % 5 == 1 or offset == DOCUMENT_COUNT else b"%d" % offset
 
 
 @dataclass(eq=False)
@@ -46,11 +57,24 @@ class Letter:
         return f"letter {self.serial}"
 
     @property
+    def origin(self):
+        return DOCUMENTS if self.offset % 5 in (1, 3) and self.offset < DOCUMENT_COUNT else ORDERS
+
+    @property
     def key(self):
-        return (b"a", b"b", None)[self.offset % 3]
+        return document_key(self.offset) if self.origin == DOCUMENTS else (b"a", b"b", None)[self.offset % 3]
+
+    @property
+    def is_outdated(self):
+        return self.key == b"revised"
 
     def headers(self):
-        facts = {"origin": f"{ORIGIN}-0@{self.offset}", "timestamp": "5", "group": self.group, "error": "BadRecord"}
+        facts = {
+            "origin": f"{self.origin}-0@{self.offset}",
+            "timestamp": "5",
+            "group": self.group,
+            "error": "BadRecord",
+        }
         return {"serial": str(self.serial)} | {f"ottla.dead.{name}": text for name, text in facts.items()}
 
 
@@ -68,7 +92,22 @@ class Archive:
         """Until when a transaction of letters may be open."""
         self.replayed_from = -1
         """When the last replay began that has run to its end."""
+        self.skipped_until = -1
+        """No replay with `outdated="skip"` has seen a letter that was written after this time."""
         self._stage = stage
+
+    async def write_documents(self):
+        """Fill the compacted topic from which some of the letters come."""
+        script = Script(self._stage, "author")
+
+        async def write():
+            async with Producer(script.address, cluster=script.cluster, clock=script.loop) as producer:
+                for offset in range(DOCUMENT_COUNT):
+                    await producer.enqueue(DOCUMENTS, b"%d" % offset, key=document_key(offset), timestamp_ms=5)
+                await producer.flush()
+                await producer.send(DOCUMENTS, b"latest", key=document_key(DOCUMENT_COUNT))  # starts a new segment
+
+        await script.run(write())
 
     def letter_of(self, record):
         return self.letters[int(dict(record.headers)["serial"])]
@@ -87,7 +126,9 @@ class Archive:
         outputs = Counter(map(self.letter_of, await read_committed(self._stage, OUTPUT)))
         for letter, count in copies.items():
             require(count <= len(letter.partitions), "letter is stored again", letter)
-            if letter.group == self.name:
+            if letter.is_outdated:
+                require(not outputs[letter], "outdated letter runs", letter)
+            elif letter.group == self.name:
                 require(letter.is_handled, "lost letter", letter)
                 most = count if self.may_repeat(letter) else 1
                 is_once = 1 <= outputs[letter] <= most
@@ -191,6 +232,8 @@ class Replayer(WorkerApplication):
         self._handler = choose_handler(self, self.handle)
         self._tried, self._finished = set(), set()
         """The letters of the current replay."""
+        self._outdated = None
+        """Its argument."""
 
     async def main(self):
         self.trace("uses", self.options)
@@ -214,10 +257,12 @@ class Replayer(WorkerApplication):
             self.archive.hidden_until < began and not self.stage.was_disturbed(began)
         )
         self._tried, self._finished = set(), set()
-        self.trace("replays")
+        self._outdated = self.random.choice((None, None, "skip")) if self.stage.is_wild else "skip"
+        self.archive.skipped_until = math.inf if self._outdated == "skip" else min(self.archive.skipped_until, began)
+        self.trace("replays with outdated =", self._outdated)
         try:
-            policy = DeadLetters(DEAD, bad=BadRecord)
-            result = await self.consumer.replay(self._handler, policy, producer=producer, **self.options)
+            policy, options = DeadLetters(DEAD, bad=BadRecord), {**self.options, "outdated": self._outdated}
+            result = await self.consumer.replay(self._handler, policy, producer=producer, **options)
         except GroupIdNotFound:  # only its letters tell of the archive's group, which has no members
             self._check_count(ReplayResult(0, 0), began)
             return
@@ -231,29 +276,35 @@ class Replayer(WorkerApplication):
             self._check_end(result, began, reaches_all)
         elif producer is None and not self.stage.was_disturbed(began):
             is_reported = self.cancellations or any("abandoned" in one for one in self.warnings[warnings:])
-            require(result.finished == len(self._finished) or is_reported, "stop leaves no receipt", self, result)
+            require(result.finished >= len(self._finished) or is_reported, "stop leaves no receipt", self, result)
         is_uncounted = self.is_closing and not self._tried and result == NOT_COUNTED
         if not is_uncounted:  # a stop may cut the first read short
             self._check_count(result, began)
-        require(result.finished <= len(self._finished), "wrong result", self, result, "for", self._finished)
-        for letter in self._finished if result.finished == len(self._finished) else ():
+        most_skipped = sum(letter.is_outdated for letter in self.archive.letters) if self._outdated == "skip" else 0
+        most_finished = len(self._finished) + most_skipped
+        require(result.finished <= most_finished, "wrong result", self, result, "for", self._finished)
+        for letter in self._finished if result.finished == most_finished or not self.is_closing else ():
             letter.is_confirmed = True
 
     def _check_count(self, result, began):
         """A letter that was there at the start and that no handler has finished must keep its topic from a trim."""
         own = [letter for letter in self.archive.letters if letter.group == self.archive.name]
         left = [letter for letter in own if letter.stored_at < began and not letter.is_handled]
+        left = [letter for letter in left if not letter.is_outdated or letter.written_at > self.archive.skipped_until]
         require(result.unfinished >= len(left), "letter is not counted", self, result, "for", left)
 
     def _check_end(self, result, began, reaches_all):
         """Without a producer, a replay counts the letters behind an open transaction, and leaves them to the next."""
         still_bad = len(self._tried - self._finished)
         is_any_hidden = not self.archive.has_producer and (not reaches_all or self.archive.hidden_until >= began)
-        is_right = result.unfinished >= still_bad if is_any_hidden else result.unfinished == still_bad
-        require(is_right and result.finished == len(self._finished), "wrong result", self, result, "for", self._tried)
+        untried = [letter for letter in self.archive.letters if letter not in self._tried]
+        # A letter that has come too late for the check is left, and so are the later letters of its lane.
+        most_left = sum(one.stored_at >= began or (one.is_outdated and self._outdated is None) for one in untried)
+        is_right = still_bad <= result.unfinished <= (math.inf if is_any_hidden else still_bad + most_left)
+        require(is_right and result.finished >= len(self._finished), "wrong result", self, result, "for", self._tried)
         for letter in self.archive.letters if reaches_all else ():
             is_due = letter.group == self.archive.name and letter.stored_at < began and not letter.is_handled
-            require(letter in self._tried or not is_due, "letter is left out", self, letter)
+            require(letter in self._tried or letter.is_outdated or not is_due, "letter is left out", self, letter)
         if not result.unfinished:
             self.archive.replayed_from = began
 
@@ -283,7 +334,8 @@ class Replayer(WorkerApplication):
     def _begin(self, record, letter):
         require(letter.group == self.archive.name, "letter of another group", self, letter)
         require(letter.may_be_committed, "uncommitted letter", self, letter)
-        require(record[:4] == (ORIGIN, 0, letter.offset, 5), "wrong origin", self, record)
+        require(record[:4] == (letter.origin, 0, letter.offset, 5), "wrong origin", self, record)
+        require(not letter.is_outdated, "outdated letter runs", self, letter)
         # After the broker's clock has jumped back, it refuses the outputs of finished letters, which then run again.
         is_retry = any("is retried" in one and "InvalidTimestamp" in one for one in self.warnings)
         require(letter not in self._finished or is_retry, "letter runs twice in one replay", self, letter)

@@ -14,7 +14,14 @@ from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
 from tests.simulation.applications.processors import DEAD, Processor, Workshop, check_dead_letters, watching_decisions
 from tests.simulation.applications.producers import Closer, Loader, TransactionalWriter, Writer
-from tests.simulation.applications.replays import Archive, Rejecter, Replayer, TransactionalRejecter
+from tests.simulation.applications.replays import (
+    DOCUMENT_SETTINGS,
+    DOCUMENTS,
+    Archive,
+    Rejecter,
+    Replayer,
+    TransactionalRejecter,
+)
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.stages import MAX_MESSAGE_BYTES, OUTPUT, Line, Transformer
 from tests.simulation.applications.topics import Operator
@@ -165,6 +172,8 @@ class Scenario:
         await self._create_unmodelled(DEAD, partitions)
         await self._create_unmodelled(OUTPUT)
         self.archive = Archive(stage, self.kind, partitions)
+        await self._create_unmodelled(DOCUMENTS, settings=DOCUMENT_SETTINGS)
+        await self.archive.write_documents()
         self.writers.append(Service(stage, "rejecter", partial(Rejecter, self.archive)))
         self.writers.append(Service(stage, "transactor", partial(TransactionalRejecter, self.archive)))
         self.readers.append(Service(stage, "replayer", partial(Replayer, self.archive)))

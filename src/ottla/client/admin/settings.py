@@ -1,6 +1,6 @@
-"""Reads and changes the settings of one topic or group, for a client that sets up what it works with."""
+"""Reads and changes the settings of topics and groups, for a client that sets up what it works with."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, alteration_rows, config_entries, describe_rows
 from ottla.client.errors import raise_error
@@ -11,6 +11,7 @@ from ottla.common.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
 )
+from ottla.errors import KafkaError, error_for_code
 
 
 async def read_settings(
@@ -24,6 +25,21 @@ async def read_settings(
         raise_error(result.error_code, result.error_message)
         settings |= config_entries(result)
     return settings
+
+
+async def read_topic_setting(cluster: Cluster, topics: Iterable[str], name: str) -> dict[str, str | KafkaError]:
+    """Return each topic's value or error, with one request. The value is empty if the broker does not report it."""
+    if not (resources := [ConfigResource.topic(topic) for topic in topics]):
+        return {}
+    request = DescribeConfigsRequest(resources=describe_rows(resources, [name]))
+    response = await cluster.call(ApiKey.DESCRIBE_CONFIGS, request, DescribeConfigsResponse)
+    values: dict[str, str | KafkaError] = {resource.name: "" for resource in resources}
+    for result in response.results:
+        if (error := error_for_code(result.error_code, result.error_message or None)) is not None:
+            values[result.resource_name] = error
+        elif (entry := config_entries(result).get(name)) is not None:
+            values[result.resource_name] = entry.value or ""
+    return values
 
 
 async def change_settings(cluster: Cluster, resource: ConfigResource, values: Mapping[str, str]) -> None:

@@ -77,6 +77,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         cluster: Connection and retry settings.
         clock: The time source for `by_duration` resets.
         on_retry: Called on the event loop with the error of each partition fetch that will be retried.
+        tracing: Run each call of a handler in an OpenTelemetry span that continues the trace of the record's sender.
+            This needs the extra `tracing`. Polls make no spans.
 
     Raises:
         ValueError: An address or setting is invalid.
@@ -96,6 +98,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
         on_retry: Callable[[KafkaError], object] | None = None,
+        tracing: bool = False,
     ) -> None:
         core = ConsumerCore(
             bootstrap,
@@ -110,6 +113,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._core = core
         # This runs `process`, `transform` and `replay`, and closes the consumer.
         self._running_call = ConsumerCalls(core, self, self._letter_reader)
+        if tracing:
+            self._running_call.trace_handlers(core.group_id)
         # These shortcuts save a lookup in the methods that run for each record.
         self._cluster = core.cluster
         self._subscription = core.subscription
@@ -647,6 +652,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         | Batched[ConsumerRecord[ReadKeyT, ReadValueT], Any],
         dead_letters: DeadLetters,
         *,
+        outdated: str | None = None,
         producer: Producer | None = None,
         concurrency: int = 1,
         order: str = "key",
@@ -663,6 +669,11 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         is handled once, but one that fails again afterwards is a new letter. Letters of aborted transactions are left
         out. Those behind an open transaction wait for the next replay; with `producer`, this one waits for them.
 
+        A letter from a compacted topic is *outdated* if its key has a later committed record in the same partition, or
+        if compaction has removed its record and that was no tombstone. To find out, the replay reads that partition
+        from its oldest letter on. A letter that cannot be checked runs, with a warning. One that is stored after the
+        check may be left to the next replay.
+
         If a replay dies without having finished a letter, the next one begins with one letter at a time. If two of
         those die or hang in the same letter, later replays log it, and run it last. Only the letters that must follow
         it under `order` wait for it.
@@ -672,6 +683,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
                 Its calls of `commit` do nothing.
             dead_letters: The workers' `on_error`. Other failures are retried as by `process` with `until_end`.
                 A letter that uses up `max_attempts` stays for the next replay.
+            outdated: None leaves outdated letters unfinished, with a warning. "skip" finishes them without the handler.
+                "run" handles them like all others, and reads no other topic; use it if each record is an event.
             producer: For the letters of `transform`, a transactional producer. The outputs that the handler returns are
                 then written in one transaction with the letter's receipt.
             concurrency: As for `process`.
@@ -686,19 +699,19 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             ClientClosed: A closed consumer is asked for the same replay a second time.
             Exception: The handler has kept failing with an error that shows a bug.
-            KafkaError: The topic cannot be read, or a receipt cannot be stored.
+            KafkaError: The topic cannot be read, an outage prevents the check, or a receipt cannot be stored.
             RuntimeError: `replay` is already running on this consumer.
         """
         options = ProcessOptions(
             handler, concurrency, order, True, dead_letters, max_pending_records, drain_timeout_ms, producer=producer
         )
         with self._running_call.signals(stop_on_signal, asyncio.get_running_loop()):
-            outcome = await self._running_call.replay(options)
+            outcome = await self._running_call.replay(options._replace(outdated=outdated))
         if isinstance(outcome, BaseException):
             raise outcome
         return outcome
 
-    def _letter_reader(self, isolation_level: IsolationLevel) -> Reader:
+    def _letter_reader(self, isolation_level: IsolationLevel, *, waits_for_transactions: bool = False) -> Reader:
         """Return a consumer like this one that has no group, creates no topic, and starts at the beginning."""
         core = self._core
         consumer = Consumer(
@@ -709,8 +722,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             cluster=replace(core.cluster.settings, allow_auto_create_topics=False),
             clock=core.clock,
         )
-        consumer._core.fetcher.open_transactions.is_watching = False  # a replay reads behind them, or waits itself
-        return Reader(consumer, consumer._running_call)
+        consumer._core.fetcher.open_transactions.is_watching = waits_for_transactions
+        call = consumer._running_call
+        call.meter, call.spans = self._running_call.meter, self._running_call.spans
+        return Reader(consumer, call)
 
     # ---- polls
 

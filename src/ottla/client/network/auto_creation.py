@@ -45,6 +45,8 @@ class AutoCreation:
     def __init__(self, connection_to: Callable[[int], Awaitable[Connection]]) -> None:
         self.configs: dict[str, Mapping[str, str]] = {}
         """For each topic that must not get the broker's defaults, the settings to create it with."""
+        self.optional_configs: dict[str, Callable[[], Awaitable[Mapping[str, str]]]] = {}
+        """For some of those topics, finds further settings. The topic is created without them if they are refused."""
         self._connection_to = connection_to
         self._warned_topics: set[str] = set()
 
@@ -67,13 +69,23 @@ class AutoCreation:
         return True
 
     async def _create(self, topic: str, node_id: int) -> None:
+        find_optional = self.optional_configs.get(topic)
+        if find_optional is not None and (optional := await find_optional()):
+            try:
+                return await self._request(topic, {**self.configs[topic], **optional}, node_id)
+            except KafkaError as error:
+                if error.retriable:
+                    raise
+        return await self._request(topic, self.configs[topic], node_id)
+
+    async def _request(self, topic: str, configs: Mapping[str, str], node_id: int) -> None:
         connection = await self._connection_to(node_id)  # with KRaft, a broker that forwards to the controller
         settings = await _read_broker_settings(connection, node_id)
         new_topic = CreatableTopic(
             name=topic,
             num_partitions=_explicit_count(settings.get(PARTITIONS)),
             replication_factor=_explicit_count(settings.get(REPLICAS)),
-            configs=[CreatableTopicConfig(name=name, value=value) for name, value in self.configs[topic].items()],
+            configs=[CreatableTopicConfig(name=name, value=value) for name, value in configs.items()],
         )
         request = CreateTopicsRequest(topics=[new_topic], timeout_ms=CREATION_TIMEOUT_MS)
         response = await connection.call(ApiKey.CREATE_TOPICS, request, CreateTopicsResponse)

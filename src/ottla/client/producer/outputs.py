@@ -12,6 +12,7 @@ from typing import Final
 from ottla.client.arguments.validation import wrong_type
 from ottla.client.group.membership import race
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
+from ottla.client.network.auto_creation import AutoCreation
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.output_serializer import Output, OutputSerializer
 from ottla.client.producer.preparing import prepare
@@ -47,9 +48,8 @@ def cluster_id_of(producer: Producer) -> str | None:
     return producer._cluster.cluster_id
 
 
-def set_configs_of_new_topic(producer: Producer, topic: str, configs: Mapping[str, str]) -> None:
-    """Have the topic created with these settings, if a lookup by this producer should ever create it."""
-    producer._cluster.auto_creation.configs[topic] = configs
+def auto_creation_of(producer: Producer) -> AutoCreation:
+    return producer._cluster.auto_creation
 
 
 class OutputWriter:

@@ -12,8 +12,8 @@ Import this module with `lazy`. A client with `tracing=True` creates its `Tracin
 extra is reported there. Any other client must not load OpenTelemetry.
 """
 
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from typing import Final, Protocol
 
 from ottla._version import __version__
@@ -21,7 +21,7 @@ from ottla.common.records.record import Headers
 lazy from ottla.common.system.extras import install_advice
 
 try:
-    from opentelemetry import trace
+    from opentelemetry import context, trace
     from opentelemetry.context import Context
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 except ModuleNotFoundError as error:
@@ -113,7 +113,6 @@ class Tracing:
         attributes = _group_attributes(group_id) | {"messaging.batch.message_count": len(records)}
         return self._span("process", topic, trace.SpanKind.CONSUMER, attributes, Context(), list(links.values()))
 
-    @contextmanager
     def _span(
         self,
         operation: str,
@@ -122,22 +121,37 @@ class Tracing:
         attributes: _Attributes,
         parent: Context | None = None,
         links: Sequence[trace.Link] = (),
-    ) -> Iterator[trace.Span]:
-        """Run a block in a new span. Without a `parent`, it is a child of the current span."""
+    ) -> _SpanBlock:
+        """Start a span. Without a `parent`, it is a child of the current span."""
         attributes["messaging.system"] = "kafka"
         attributes["messaging.operation.name"] = attributes["messaging.operation.type"] = operation
         name = operation
         if topic is not None:
             name = f"{operation} {topic}"
             attributes["messaging.destination.name"] = topic
-        span = self._tracer.start_span(name, parent, kind, attributes, links)
-        with trace.use_span(span, end_on_exit=True, record_exception=False, set_status_on_exception=False):
-            try:
-                yield span
-            except Exception as error:
-                span.set_attribute("error.type", _name_of(type(error)))
-                span.set_status(trace.StatusCode.ERROR)
-                raise
+        return _SpanBlock(self._tracer.start_span(name, parent, kind, attributes, links))
+
+
+class _SpanBlock:
+    """Makes a span current during a block, and then ends it.
+
+    OpenTelemetry's `use_span` is a `contextmanager`, which assigns to the `__traceback__` of an error. That fails for
+    an error that is a frozen dataclass, and `on_error` would then get a different error than the handler has raised.
+    """
+
+    def __init__(self, span: trace.Span) -> None:
+        self._span = span
+
+    def __enter__(self) -> trace.Span:
+        self._token = context.attach(trace.set_span_in_context(self._span))
+        return self._span
+
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        context.detach(self._token)
+        if error_type is not None and issubclass(error_type, Exception):  # a cancellation is no failure
+            self._span.set_attribute("error.type", _name_of(error_type))
+            self._span.set_status(trace.StatusCode.ERROR)
+        self._span.end()
 
 
 def _sender_of(record: ReadRecord) -> Context:

@@ -62,6 +62,7 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         key_deserializer: Converts keys.
         value_deserializer: Converts values.
         cluster: Connection and retry settings.
+        tracing: As for `Consumer`.
 
     Raises:
         ValueError: An address is invalid or the group id is empty.
@@ -75,6 +76,7 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         key_deserializer: Deserializer[ReadKeyT] | PreparedDeserializer[ReadKeyT] | None = None,
         value_deserializer: Deserializer[ReadValueT] | PreparedDeserializer[ReadValueT] | None = None,
         cluster: ClusterSettings | None = None,
+        tracing: bool = False,
     ) -> None:
         if not group.strip():
             raise ValueError("the share group's id must not be empty")
@@ -92,6 +94,8 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
             is_closed=lambda: self._closing is not None,
             shut_down=self._close_after_process,
         )
+        if tracing:
+            self._running_call.trace_handlers(group)
 
     async def start(self) -> None:
         """Connect to the cluster.
@@ -228,7 +232,8 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
     def _assemble_worker(self, options: ProcessOptions) -> QueueSource:
         self._check_subscribed()
         new_producer = partial(Producer, self._bootstrap_addresses, cluster=self._cluster.settings)
-        host = Host(self._member.group_id, new_producer, self._running_call.letters, self._cluster)
+        call = self._running_call
+        host = Host(self._member.group_id, new_producer, call.letters, self._cluster, call.meter, call.spans)
         return assemble_for_queue(options, host, self._member, self._deserializers)
 
     def status(self) -> ConsumerStatus:

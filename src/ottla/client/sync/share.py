@@ -39,6 +39,7 @@ class ShareConsumer(Client[async_share.ShareConsumer[ReadKeyT, ReadValueT]]):
         key_deserializer: Deserializer[ReadKeyT] | PreparedDeserializer[ReadKeyT] | None = None,
         value_deserializer: Deserializer[ReadValueT] | PreparedDeserializer[ReadValueT] | None = None,
         cluster: ClusterSettings | None = None,
+        tracing: bool = False,
     ) -> None:
         self._loop = shared_loop()
         self._is_closing = False
@@ -50,6 +51,7 @@ class ShareConsumer(Client[async_share.ShareConsumer[ReadKeyT, ReadValueT]]):
                 key_deserializer=key_deserializer,
                 value_deserializer=value_deserializer,
                 cluster=cluster,
+                tracing=tracing,
             )
         )
 

@@ -23,6 +23,7 @@ from ottla.client.worker.letters.sender import ProducerFactory
 from ottla.client.worker.letters.tally import LetterTally
 from ottla.client.worker.letters.topic import default_topic
 from ottla.client.worker.letters.writer import DeadLetterWriter
+from ottla.client.worker.meter import HandlerMeter
 from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.offset_commits import OffsetCommits
@@ -38,6 +39,9 @@ from ottla.client.worker.stage.completion import TransactionCommits
 from ottla.client.worker.stage.output_keeper import OutputKeeper
 from ottla.client.worker.throttle import Throttle
 from ottla.client.worker.worker import Worker
+lazy from ottla.client.worker.spans import HandlerSpans
+
+type _Spans = HandlerSpans | None
 
 
 class Host(NamedTuple):
@@ -47,6 +51,8 @@ class Host(NamedTuple):
     new_producer: ProducerFactory
     letters: LetterTally
     cluster: Cluster
+    meter: HandlerMeter
+    spans: _Spans
 
 
 def assemble_for_partitions(
@@ -62,13 +68,20 @@ def assemble_for_partitions(
     options.check()
     throttle = Throttle()
     group, keeper = parts.poller.group, None
+
+    def is_input(topic: str) -> bool:
+        is_assigned = any(partition.topic == topic for partition in parts.subscription.states)
+        return is_assigned or (group is not None and group.is_subscribed_to(topic))
+
     dead_letters = None
     if isinstance(options.on_error, DeadLetters):
-        dead_letters = _dead_letter_writer(options.on_error, options, host, throttle)
+        dead_letters = _dead_letter_writer(options.on_error, options, host, is_input, throttle)
     if options.producer is not None:
         writer = OutputWriter(options.producer)
         keeper = OutputKeeper(options.function, writer, _patience(options, host), options.receipts, throttle)
         options = options.with_function(keeper.handle_on_thread if options.uses_threads else keeper.handle)
+    if host.spans is not None:
+        options = host.spans.around(options)
     if dead_letters is not None and keeper is not None:
         dead_letters.keep = keeper.keep_letter
     if dead_letters is not None and group is not None:
@@ -85,7 +98,7 @@ def assemble_for_partitions(
     if group is not None:
         handler_context.run(HANDLER_GROUP.set, group.commits.metadata())
     worker = handler_context.run(
-        Worker, options, new_schedule, dead_letters, host.letters, parts.poller.preparations, throttle
+        Worker, options, new_schedule, dead_letters, host.letters, host.meter, parts.poller.preparations, throttle
     )
     windows = Windows(worker, parts)
     completion: Completion
@@ -115,14 +128,22 @@ def assemble_for_queue(
     def may_start() -> bool:
         return last_deliveries.may_start_jobs()
 
+    def is_subscribed_to(topic: str) -> bool:
+        return topic in membership.topics
+
     ledger = QueueLedger(options.max_pending_records, max_bytes=sys.maxsize)
     new_schedule = partial(_new_schedule, options, ledger, may_start)
     options = options._replace(admits=admits, decode=deserialized_share_record)
+    if host.spans is not None:
+        options = host.spans.around(options)
     policy = options.on_error if isinstance(options.on_error, DeadLetters) else None
-    letters = _dead_letter_writer(policy or DeadLetters(default_topic(member.group_id)), options, host, throttle)
-    letters.is_subscribed_to = lambda topic: topic in membership.topics
+    default_policy = DeadLetters(default_topic(member.group_id))
+    letters = _dead_letter_writer(policy or default_policy, options, host, is_subscribed_to, throttle)
+    letters.is_subscribed_to = is_subscribed_to
     preparations = deserializers if isinstance(deserializers, Preparations) else None
-    worker = Worker(options, new_schedule, letters if policy else None, host.letters, preparations, throttle)
+    worker = Worker(
+        options, new_schedule, letters if policy else None, host.letters, host.meter, preparations, throttle
+    )
     end = partial(wait_for_end, host.cluster, member) if options.until_end else None
     acknowledgements = Acknowledgements(member)
     limit = DeliveryLimit(host.cluster, member.group_id, throttle)
@@ -148,10 +169,11 @@ def _new_schedule(
 
 
 def _dead_letter_writer(
-    policy: DeadLetters, options: ProcessOptions, host: Host, throttle: Throttle
+    policy: DeadLetters, options: ProcessOptions, host: Host, is_input: Callable[[str], bool], throttle: Throttle
 ) -> DeadLetterWriter:
+    patience_seconds = _patience(options, host)
     return DeadLetterWriter(
-        policy, host.cluster, host.new_producer, host.group_id, host.letters, throttle, _patience(options, host)
+        policy, host.cluster, is_input, host.new_producer, host.group_id, host.letters, throttle, patience_seconds
     )
 
 

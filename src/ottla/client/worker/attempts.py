@@ -34,10 +34,12 @@ from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.letters.tally import LetterTally
 from ottla.client.worker.letters.writer import DeadLetterWriter
+from ottla.client.worker.meter import HandlerMeter
 from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.reasons import reason_of
 from ottla.client.worker.retries import RetryRequested, explain_raised_retry
 from ottla.client.worker.schedule import Schedule
+from ottla.common.clock import real_monotonic
 
 _log = client_logger(__name__)
 
@@ -49,10 +51,12 @@ class Attempt:
     that copy for minutes. If the context named the records directly, they would stay in memory for as long.
     """
 
-    __slots__ = ("work",)
+    __slots__ = ("called_at", "work")
 
     def __init__(self, work: Work | None) -> None:
         self.work = work
+        self.called_at = 0.0
+        """When the handler was called, or 0 while it is not running."""
 
 
 CURRENT: Final[ContextVar[Attempt]] = ContextVar("attempt")
@@ -92,6 +96,7 @@ class Attempts:
         schedule: Schedule,
         dead_letters: DeadLetterWriter | None,
         letters: LetterTally,
+        meter: HandlerMeter,
         preparations: Preparations | None,
         *,
         fail: Callable[[BaseException], None],
@@ -105,6 +110,7 @@ class Attempts:
         self._schedule = schedule
         self._dead_letters = dead_letters
         self._letters = letters
+        self._meter = meter
         self._preparations = preparations
         self._fail = fail
         self._post = post
@@ -117,11 +123,31 @@ class Attempts:
 
     def call(self, work: Work) -> object:
         """Decode the record or batch, call the handler, and return its result."""
-        CURRENT.set(Attempt(work))
+        attempt = Attempt(work)
+        CURRENT.set(attempt)
+        given: object
         if isinstance(work, Batch):
-            records = self._records_of(work)
-            return self._handler(work.lend(records)) if records else None
-        return self._handler(self._record_of(work)) if self._is_admitted(work) else None
+            if not (records := self._records_of(work)):
+                return None
+            given = work.lend(records)
+        elif self._is_admitted(work):
+            given = self._record_of(work)
+        else:
+            return None
+        attempt.called_at = real_monotonic()
+        return self._handler(given)
+
+    def _measure_call(self, attempt: Attempt, handled_records: int) -> None:
+        """Note how long the handler has run, unless it was not called or that is noted already."""
+        if not attempt.called_at:
+            return
+        seconds = real_monotonic() - attempt.called_at
+        attempt.called_at = 0.0
+        if self._uses_threads:
+            with self._meter.lock:
+                self._meter.add_call(seconds, handled_records)
+        else:
+            self._meter.add_call(seconds, handled_records)
 
     def _is_admitted(self, job: Job) -> bool:
         """Return whether the handler gets a record. The default check is skipped for a record without headers."""
@@ -161,6 +187,7 @@ class Attempts:
 
     def consult(self, work: Work, error: Exception) -> object:
         """Decide about an error. Return a split, `Retry`, `Skip` or None to stop the worker, or an awaitable of one."""
+        self._measure_call(CURRENT.get(), 0)  # the time of `on_error` is not the handler's
         jobs = work.jobs
         if isinstance(error, _MustRunAlone):
             return _Split([jobs[: error.index], [jobs[error.index]], jobs[error.index + 1 :]])
@@ -191,7 +218,9 @@ class Attempts:
     def finish(self, work: Work) -> None:
         """End an attempt that has succeeded."""
         self._letters.run = 0  # a success ends the run of consecutive dead letters
-        self._end(work, is_finished=True)
+        # A stage may refuse the outputs of some of a batch's records.
+        count = sum(job.refusal is None for job in work.handled) if isinstance(work, Batch) else 1
+        self._end(work, is_finished=True, handled_records=count)
 
     def end_interrupted(self, work: Work) -> None:
         """End an attempt that does not count, because one of its records or the whole call is given up.
@@ -204,6 +233,8 @@ class Attempts:
 
     def end_failed(self, work: Work, error: BaseException, decision: object = None) -> None:
         """Carry out the decision of `consult`. Any result other than a split, `Retry` or `Skip` stops the worker."""
+        if not isinstance(error, _MustRunAlone):  # that record's failure counts when it runs alone
+            self._meter.add_failure()
         if isinstance(decision, _Split):
             assert isinstance(work, Batch)
             work.repeat_in(decision.parts)
@@ -262,8 +293,10 @@ class Attempts:
             message = "the handler has returned outputs; to write them, use `transform`, or give `replay` a producer"
         self.end_failed(work, TypeError(message))
 
-    def _end(self, work: Work, *, is_finished: bool) -> None:
-        CURRENT.get().work = None
+    def _end(self, work: Work, *, is_finished: bool, handled_records: int = 0) -> None:
+        attempt = CURRENT.get()
+        self._measure_call(attempt, handled_records)
+        attempt.work = None
         self._schedule.end(work, is_finished=is_finished)
 
     # ---- retries

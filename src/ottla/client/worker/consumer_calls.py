@@ -11,7 +11,6 @@ Most of the worker's modules are imported on first use, so that a consumer that 
 """
 
 import asyncio
-from collections.abc import Callable
 from importlib import import_module
 lazy import shlex
 
@@ -31,7 +30,7 @@ lazy from ottla.client.worker.letters.policy import NOT_COUNTED, DeadLetters, Re
 lazy from ottla.client.worker.options import ProcessOptions
 lazy from ottla.client.worker.partitions.source import PartitionSource
 lazy from ottla.client.worker.partitions.windows import ConsumerParts
-lazy from ottla.client.worker.replay import Reader, Replay
+lazy from ottla.client.worker.replay import ReaderFactory, Replay
 
 
 class ConsumerCalls(RunningCall["PartitionSource"]):
@@ -43,9 +42,7 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
         new_reader: Creates a consumer with which a replay reads the dead-letter topic.
     """
 
-    def __init__(
-        self, core: ConsumerCore, consumer: BacklogReader, new_reader: Callable[[IsolationLevel], Reader]
-    ) -> None:
+    def __init__(self, core: ConsumerCore, consumer: BacklogReader, new_reader: ReaderFactory) -> None:
         super().__init__(
             core.cluster,
             assemble=self._assemble_worker,
@@ -80,7 +77,7 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
             core.require_group()
         return assemble_for_partitions(
             options,
-            Host(core.group_id, self._new_letter_producer, self.letters, core.cluster),
+            Host(core.group_id, self._new_letter_producer, self.letters, core.cluster, self.meter, self.spans),
             self._consumer,
             ConsumerParts(core.poller, core.subscription, core.collector, core.fetcher),
             deserializers=core.plain_deserializers,

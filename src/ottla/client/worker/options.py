@@ -49,6 +49,8 @@ class ProcessOptions(NamedTuple):
     """For `transform`, and the replay of its letters."""
     receipts: Receipts | None = None
     """For a replay with a producer, provides the receipts that join each letter's outputs."""
+    outdated: str | None = None
+    """The argument of `replay`."""
 
     @property
     def function(self) -> Callable[[Any], Any]:
@@ -66,6 +68,8 @@ class ProcessOptions(NamedTuple):
             check_callback("handler", self.function)
         if self.order not in ORDERS:
             raise ValueError(f"order is {self.order!r}; expected one of {', '.join(ORDERS)}")
+        if self.outdated not in (None, "skip", "run"):
+            raise ValueError(f"outdated is {self.outdated!r}; expected skip, run or None")
         for name, least in (("concurrency", 1), ("max_pending_records", 1), ("drain_timeout_ms", 0)):
             if getattr(self, name) < least:
                 raise ValueError(f"{name} is {getattr(self, name)}; expected at least {least}")

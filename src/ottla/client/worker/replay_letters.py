@@ -24,7 +24,11 @@ and calls the handler if `admit` agrees. Of several due copies, the handler only
 | Postponed | The letter is a suspect (`replay_marks.py`), and waits for its own pass | That pass takes it |
 | Started | The handler is running, or the letter waits for a retry | Its receipt is stored, or the pass ends |
 | Still bad | Its pass has ended without a receipt | The end of this replay |
+| Outdated | Its key has changed since (`replay_origins.py`) | The end of this replay, or its receipt if it is skipped |
 | Finished | This replay has stored its receipt | The end of this replay |
+
+A letter may be stored after the first read, and so after the search for outdated letters. If it could be outdated, it
+stays waiting, and the next replay checks it.
 
 ## Keeping the order
 
@@ -48,7 +52,9 @@ from typing import Final, NamedTuple
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.worker.letters import letter_format
 from ottla.client.worker.letters.policy import ReplayResult
+from ottla.client.worker.replay_origins import Origin, Verdicts
 from ottla.common.records.record import Record
+from ottla.model import TopicPartition
 
 type Place = tuple[int, int]
 """A record's partition and offset in the dead-letter topic."""
@@ -77,10 +83,11 @@ class _State(Enum):
     POSTPONED = auto()
     STARTED = auto()
     STILL_BAD = auto()
+    OUTDATED = auto()
     FINISHED = auto()
 
 
-_FINAL_STATES: Final = (_State.STILL_BAD, _State.FINISHED)
+_FINAL_STATES: Final = (_State.STILL_BAD, _State.OUTDATED, _State.FINISHED)
 
 
 @dataclass(slots=True, eq=False)
@@ -152,7 +159,13 @@ class ReplayLetters:
         self._letters = LetterIndex()
         self._id_at: dict[Place, bytes] = {}
         """The ids of the copies that the handler gets. Once a copy is deserialized, its id cannot be computed."""
+        self._origins: dict[bytes, Origin] = {}
+        """For the letters that have a key, until `take_due_origins`."""
+        self._checked: set[bytes] = set()
+        """The letters that `take_due_origins` has returned."""
+        self._verdicts: Verdicts | None = None
         self._finished_count = 0
+        self._skipped_count = 0
         self._untried_suspects: list[_Letter] = []
         self._pass = _Pass()
         self._lock = threading.Lock()
@@ -168,6 +181,8 @@ class ReplayLetters:
         elif self._is_own_letter(headers):
             self.groups.add(self._group_id)
             self._letters.add(partition, record)
+            if (origin := _keyed_origin(record)) is not None:
+                self._origins[letter_format.letter_id(record)] = origin
         elif letter_format.is_letter(record):
             self.groups.add(letter_format.header_text(record, letter_format.GROUP))
         else:
@@ -190,16 +205,47 @@ class ReplayLetters:
         for letter in self._untried_suspects:
             letter.is_suspect = True
 
+    # ---- outdated letters
+
+    def take_due_origins(self) -> dict[bytes, Origin]:
+        """Return the origins of the unfinished letters that could be outdated, by their ids."""
+        origins, self._origins = self._origins, {}
+        self._checked = {letter_id for letter_id in origins if self._letters[letter_id].is_unfinished}
+        return {letter_id: origin for letter_id, origin in origins.items() if letter_id in self._checked}
+
+    def apply(self, verdicts: Verdicts) -> None:
+        """Keep the outdated letters out of all passes."""
+        self._verdicts = verdicts
+        for letter_id in verdicts.outdated:
+            self._letters[letter_id].state = _State.OUTDATED
+
+    def partitions_with(self, letter_id: bytes) -> set[int]:
+        """Return the partitions in which the first read has found a copy of a letter."""
+        return {copy.partition for copy in self._letters[letter_id].copies}
+
+    def finish_outdated(self, letter_id: bytes) -> None:
+        """Note that the receipts of an outdated letter are stored."""
+        self._letters[letter_id].state = _State.FINISHED
+        self._skipped_count += 1
+
+    def _lacks_check(self, letter_id: bytes, record: ConsumerRecord) -> bool:
+        """Return whether a due letter could be outdated, but has come too late for the check."""
+        if self._verdicts is None or letter_id in self._checked:
+            return False
+        origin = _keyed_origin(record)
+        return origin is not None and origin.partition.topic not in self._verdicts.unread_topics
+
     # ---- counting
 
     @property
     def result(self) -> ReplayResult:
         with self._lock:
-            return ReplayResult(self._finished_count, sum(letter.is_unfinished for letter in self._letters.values()))
+            unfinished = sum(letter.is_unfinished for letter in self._letters.values())
+            return ReplayResult(self._finished_count + self._skipped_count, unfinished)
 
     @property
-    def has_unfinished(self) -> bool:
-        return any(letter.is_unfinished for letter in self._letters.values())
+    def has_letter_to_run(self) -> bool:
+        return any(letter.is_unfinished and letter.state is not _State.OUTDATED for letter in self._letters.values())
 
     @property
     def has_waiting(self) -> bool:
@@ -253,6 +299,8 @@ class ReplayLetters:
                 return False
             lane = self._lane_of(record)
             old_state, new_state = letter.state, self._next_state(letter, lane, record.offset)
+            if self._lacks_check(letter_id, record):
+                new_state = _State.WAITING
             letter.state = new_state
             if new_state is not _State.STARTED and lane is not None:
                 self._pass.first_left_out.setdefault(lane, record.offset)
@@ -286,13 +334,20 @@ class ReplayLetters:
         another partition, which would then be due again.
         """
         letter_id = self._id_at[place]
-        partitions = {place[0]}
-        for copy in self._letters[letter_id].copies:
-            partitions.add(copy.partition)
-        return letter_id, sorted(partitions)
+        return letter_id, sorted(self.partitions_with(letter_id) | {place[0]})
 
     def finish(self, place: Place) -> None:
         """Note that the receipts of an admitted letter are stored."""
         with self._lock:
             self._letters[self._id_at.pop(place)].state = _State.FINISHED
             self._finished_count += 1
+
+
+def _keyed_origin(letter: ConsumerRecord | Record) -> Origin | None:
+    """Return None for a letter that names no origin, or has no key. No other record can replace such a letter."""
+    place = letter_format.origin_of(letter)
+    if place is None or letter.key is None:
+        return None
+    topic, partition, offset = place
+    timestamp_ms = letter_format.original_timestamp(letter)
+    return Origin(TopicPartition(topic, partition), offset, timestamp_ms, letter.key, letter.value is None)

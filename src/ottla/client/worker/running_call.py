@@ -22,8 +22,10 @@ from typing import Any
 
 from ottla.client.network.cluster import Cluster
 from ottla.client.worker.letters.tally import LetterTally
+from ottla.client.worker.meter import HandlerMeter
 from ottla.client.worker.stopping import closing_on_signal
 lazy from ottla.client.worker.options import ProcessOptions
+lazy from ottla.client.worker.spans import HandlerSpans
 lazy from ottla.client.worker.worker import Source, Worker
 
 
@@ -50,11 +52,17 @@ class RunningCall[SourceT: Source]:
         self.closing: asyncio.Task[None] | None = None
         """The task that `close_soon` has started."""
         self.letters = LetterTally()
+        self.meter = HandlerMeter()
+        self.spans: HandlerSpans | None = None
         self._cluster = cluster
         self._assemble = assemble
         self._is_closed = is_closed
         self._shut_down = shut_down
         self._error_name: str | None = None
+
+    def trace_handlers(self, group_id: str | None) -> None:
+        """Have each call of a handler run in a span. Raises `ImportError` without OpenTelemetry."""
+        self.spans = HandlerSpans(group_id)
 
     # ---- running
 

@@ -18,6 +18,7 @@ from ottla.client.worker.attempts import Attempts
 from ottla.client.worker.jobs import JobWindow, Work, describe
 from ottla.client.worker.letters.tally import LetterTally
 from ottla.client.worker.letters.writer import DeadLetterWriter
+from ottla.client.worker.meter import HandlerMeter
 from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.runner import TaskRunner, ThreadRunner
 from ottla.client.worker.schedule import Schedule
@@ -72,6 +73,7 @@ class Worker:
         new_schedule: Callable[[Callable[[], None]], Schedule],
         dead_letters: DeadLetterWriter | None,
         letters: LetterTally,
+        meter: HandlerMeter,
         preparations: Preparations | None,
         throttle: Throttle,
     ) -> None:
@@ -87,6 +89,7 @@ class Worker:
             self.schedule,
             dead_letters,
             letters,
+            meter,
             preparations,
             fail=self.fail,
             post=self._post,

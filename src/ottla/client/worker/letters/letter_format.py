@@ -71,13 +71,19 @@ def origin_of(letter: ConsumerRecord | Record) -> tuple[str, int, int] | None:
     return (found[1], int(found[2]), int(found[3])) if found else None
 
 
+def original_timestamp(letter: ConsumerRecord | Record) -> int | None:
+    """Return the timestamp of the record that failed, if the letter names it."""
+    found = _TIMESTAMP_FORM.fullmatch(header_text(letter, TIMESTAMP) or "")
+    return int(found[0]) if found else None
+
+
 def as_original(letter: ConsumerRecord) -> ConsumerRecord:
     """Give a letter the topic, partition, offset and timestamp of the record that failed, as far as it names them."""
     if origin := origin_of(letter):
         topic, partition, offset = origin
         letter = letter._replace(topic=topic, partition=partition, offset=offset)
-    if timestamp := _TIMESTAMP_FORM.fullmatch(header_text(letter, TIMESTAMP) or ""):
-        letter = letter._replace(timestamp_ms=int(timestamp[0]))
+    if (timestamp_ms := original_timestamp(letter)) is not None:
+        letter = letter._replace(timestamp_ms=timestamp_ms)
     return letter
 
 

@@ -51,8 +51,8 @@ class DeadLetters:
 
     Attributes:
         topic: The dead-letter topic, which is written with the consumer's addresses and connection settings. At its
-            start, a worker creates the topic if it may. If the worker sees that the topic has only the broker's default
-            retention, it lifts that limit, or else raises.
+            start, a worker creates the topic if it may, large enough for any record of its own topics. If the worker
+            sees that the topic has only the broker's default retention, it lifts that limit, or else raises.
         bad: The exceptions by which the handler says that no later attempt can succeed.
         retry_undecodable: Retry a record that a deserializer rejects, unless the error is one of `bad`. A registry that
             has lost its schemas then holds the records back, and so does a record that nobody can decode.
@@ -77,10 +77,10 @@ class ReplayResult(NamedTuple):
     """What `Consumer.replay` has done, and what is left.
 
     Attributes:
-        finished: How many letters it has handled.
-        unfinished: How many of the group's letters it has left for the next replay, because they are still bad or it
-            has not reached them. If a stop or a closed consumer has kept the replay from counting, this is 1. So 0
-            always means that no letter is left.
+        finished: How many letters it has handled, or skipped because of `outdated="skip"`.
+        unfinished: How many of the group's letters it has left for the next replay, because they are still bad or
+            outdated, or it has not reached them. If a stop or a closed consumer has kept the replay from counting, this
+            is 1. So 0 always means that no letter is left.
     """
 
     finished: int

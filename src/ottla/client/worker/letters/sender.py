@@ -8,10 +8,11 @@ from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import race
 from ottla.client.producer.new_record import NewRecord
-from ottla.client.producer.outputs import set_configs_of_new_topic
+from ottla.client.producer.outputs import auto_creation_of
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.producer.results import RecordMetadata
-from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS, receipt_of
+from ottla.client.worker.letters.letter_format import receipt_of
+from ottla.client.worker.letters.topic import LetterTopic
 from ottla.common.config.values import INT32_MAX
 from ottla.common.records.record import Headers
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge, UnknownTopicOrPartition
@@ -31,7 +32,7 @@ class ProducerFactory(Protocol):
 class LetterSender:
     """Writes to one dead-letter topic. It connects at the first letter."""
 
-    def __init__(self, topic: str, new_producer: ProducerFactory) -> None:
+    def __init__(self, topic: LetterTopic, new_producer: ProducerFactory) -> None:
         self._topic = topic
         self._new_producer = new_producer
         self._producers: dict[ProducerSettings, Producer] = {}
@@ -40,14 +41,14 @@ class LetterSender:
 
     async def send(self, record: ConsumerRecord, headers: Headers) -> int:
         """Store a copy of a record with these headers, compressed if necessary, and return the copy's partition."""
-        letter = NewRecord(self._topic, record.value, record.key, headers=headers)
+        letter = NewRecord(self._topic.name, record.value, record.key, headers=headers)
         try:
             return await self._send(PLAIN, letter)
         except MessageTooLarge, RecordListTooLarge:
             return await self._send(COMPRESSED, letter)
 
     async def send_receipt(self, letter_id: bytes, partition: int) -> None:
-        await self._send(PLAIN, receipt_of(letter_id, self._topic, partition))
+        await self._send(PLAIN, receipt_of(letter_id, self._topic.name, partition))
 
     async def close(self) -> None:
         """Disconnect. Only abandoned records can still be on their way, and those are read again."""
@@ -60,8 +61,8 @@ class LetterSender:
             raise ClientClosed
         if settings not in self._producers:
             self._producers[settings] = self._new_producer(settings=settings)
-            set_configs_of_new_topic(self._producers[settings], self._topic, TOPIC_CONFIGS)
-        producer, topic = self._producers[settings], self._topic
+            self._topic.register(auto_creation_of(self._producers[settings]))
+        producer, topic = self._producers[settings], self._topic.name
         if self._is_topic_missing:  # each attempt would occupy a handler's place for `max_block_ms`
             await producer.partitions_of(topic, patience_ms=0)
             self._is_topic_missing = False
@@ -83,7 +84,7 @@ class LetterSender:
         while True:
             await asyncio.sleep(PLAIN.max_block_ms / 1000)
             try:
-                await producer.partitions_of(self._topic, patience_ms=0)
+                await producer.partitions_of(self._topic.name, patience_ms=0)
             except UnknownTopicOrPartition:
                 raise
             except KafkaError:  # an outage is left to the send

@@ -1,24 +1,33 @@
 """Makes sure that a dead-letter topic keeps its letters, which may be the only copies of their records.
 
 A limit that the topic has of its own is somebody's choice, and stays. One that it inherits from the broker is lifted.
+A topic that the worker creates also takes the largest record of its inputs, or the worker would retry that for ever.
 """
 
 import re
 import shlex
+from collections.abc import Callable
 from typing import Final
 
 from ottla.client.admin.configs import ConfigResource, ConfigSource
-from ottla.client.admin.settings import change_settings, read_settings
+from ottla.client.admin.settings import change_settings, read_settings, read_topic_setting
 from ottla.client.errors import reworded
 from ottla.client.network.auto_creation import AutoCreation
 from ottla.client.network.cluster import Cluster
 from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import is_outage
 from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS, UNLIMITED
+from ottla.common.config.values import INT32_MAX
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 
 _log = client_logger(__name__)
 
 LIMITS: Final = ("retention.ms", "retention.bytes")
+SIZE_LIMIT: Final = "max.message.bytes"
+DEFAULT_SIZE_BYTES: Final = 1_048_588
+"""Kafka's default. An input with a lower limit may still hold records from before that limit was set."""
+HEADERS_BYTES: Final = 10_240
+"""Room for the headers that a letter adds to its record."""
 _SUFFIX: Final = ".dead"
 _MAX_NAME_LENGTH: Final = 249
 
@@ -28,12 +37,40 @@ def default_topic(group_id: str) -> str:
     return re.sub(r"[^a-zA-Z0-9._-]", "_", group_id)[: _MAX_NAME_LENGTH - len(_SUFFIX)] + _SUFFIX
 
 
-async def create_if_missing(cluster: Cluster, topic: str) -> None:
-    """Create the topic without limits, if this client may. Otherwise the first letter tries again."""
-    if cluster.settings.allow_auto_create_topics is not False:
-        creation = AutoCreation(cluster.connection_to)
-        creation.configs[topic] = TOPIC_CONFIGS
-        await creation.create_missing(await cluster.ask_metadata([topic]))
+class LetterTopic:
+    """Knows how a worker's dead-letter topic is created. `is_input` returns whether the worker reads a topic."""
+
+    def __init__(self, name: str, cluster: Cluster, is_input: Callable[[str], bool]) -> None:
+        self.name = name
+        self._cluster = cluster
+        self._is_input = is_input
+
+    def register(self, creation: AutoCreation) -> None:
+        """Have a client create the topic with our settings, if it ever finds the topic missing."""
+        creation.configs[self.name] = TOPIC_CONFIGS
+        creation.optional_configs[self.name] = self._find_size_limit
+
+    async def create_if_missing(self) -> None:
+        """Create the topic, if this client may. Otherwise the first letter tries again."""
+        if self._cluster.settings.allow_auto_create_topics is not False:
+            creation = AutoCreation(self._cluster.connection_to)
+            self.register(creation)
+            await creation.create_missing(await self._cluster.ask_metadata([self.name]))
+
+    async def _find_size_limit(self) -> dict[str, str]:
+        """Return the setting that fits the largest input, or none if no input's limit can be read."""
+        try:
+            metadata = await self._cluster.ask_metadata(None)  # a subscription may be a pattern
+            inputs = [row.name for row in metadata.topics if row.name and self._is_input(row.name)]
+            values = await read_topic_setting(self._cluster, inputs, SIZE_LIMIT)
+        except KafkaError as error:
+            if is_outage(error):
+                raise
+            return {}
+        limits = [int(value) for value in values.values() if isinstance(value, str) and value.isdecimal()]
+        if not limits:
+            return {}
+        return {SIZE_LIMIT: str(min(max(DEFAULT_SIZE_BYTES, *limits) + HEADERS_BYTES, INT32_MAX))}
 
 
 async def lift_default_limits(cluster: Cluster, topic: str) -> None:

@@ -36,7 +36,7 @@ from ottla.client.worker.letters.outside_failures import (
 from ottla.client.worker.letters.policy import DeadLetters, ErrorTypes
 from ottla.client.worker.letters.sender import LetterSender, ProducerFactory
 from ottla.client.worker.letters.tally import LetterTally
-from ottla.client.worker.letters.topic import create_if_missing, lift_default_limits
+from ottla.client.worker.letters.topic import LetterTopic, lift_default_limits
 from ottla.client.worker.reasons import Reason, reason_of
 from ottla.client.worker.retries import RetryRequested
 from ottla.client.worker.throttle import Throttle, subject_of
@@ -61,6 +61,7 @@ class StoredLetter(NamedTuple):
 class DeadLetterWriter:
     """Decides about failed records, and stores the bad ones. `tally` counts the stored letters.
 
+    `is_input` returns whether the worker reads a topic.
     A failure that waiting does not cure, such as a bug, is retried for `patience_seconds`.
     """
 
@@ -68,18 +69,20 @@ class DeadLetterWriter:
         self,
         policy: DeadLetters,
         cluster: Cluster,
+        is_input: Callable[[str], bool],
         new_producer: ProducerFactory,
         group_id: str | None,
         tally: LetterTally,
         throttle: Throttle,
         patience_seconds: float,
     ) -> None:
-        self.keep: Callable[[str, ConsumerRecord, Headers], Awaitable[None]] | None = None
+        self.keep: Callable[[LetterTopic, ConsumerRecord, Headers], Awaitable[None]] | None = None
         """For `transform`, takes a letter's topic, record and headers, to write it in the record's transaction."""
         self.is_subscribed_to: Callable[[str], bool] = lambda _: False
         self._policy = policy
         self._cluster = cluster
-        self._sender = LetterSender(policy.topic, new_producer)
+        self._topic = LetterTopic(policy.topic, cluster, is_input)
+        self._sender = LetterSender(self._topic, new_producer)
         self._group_id = group_id
         self._tally = tally
         self._throttle = throttle
@@ -102,7 +105,7 @@ class DeadLetterWriter:
         failures = 0
         while True:
             try:
-                await create_if_missing(self._cluster, self._policy.topic)
+                await self._topic.create_if_missing()
                 await lift_default_limits(self._cluster, self._policy.topic)
                 return
             except KafkaError as error:
@@ -323,7 +326,7 @@ class DeadLetterWriter:
         if self.keep is None:
             await self._sender.send(record, headers)
         else:
-            await self.keep(self._policy.topic, record, headers)
+            await self.keep(self._topic, record, headers)
 
 
 def retry_delay_seconds(failures: int) -> float:

@@ -16,8 +16,8 @@ from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.worker.attempts import current_work
-from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS
 from ottla.client.worker.letters.outside_failures import mark_as_of_output
+from ottla.client.worker.letters.topic import LetterTopic
 from ottla.client.worker.options import Receipts
 from ottla.client.worker.stage.outputs import OutputSteps, Preparation
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
@@ -71,12 +71,13 @@ class OutputKeeper:
             asyncio.run_coroutine_threadsafe(self._prepare(preparation), self._loop).result()
         return None
 
-    async def keep_letter(self, topic: str, record: ConsumerRecord, headers: Headers) -> None:
+    async def keep_letter(self, topic: LetterTopic, record: ConsumerRecord, headers: Headers) -> None:
         """Make a dead letter the only output of the record that has just failed."""
-        self.writer.cluster.auto_creation.configs[topic] = TOPIC_CONFIGS
-        await self.writer.look_up(topic)
+        topic.register(self.writer.cluster.auto_creation)
+        await self.writer.look_up(topic.name)
         (job,) = current_work().jobs
-        job.outputs = (self.writer.serializer.raw(NewRecord(topic, record.value, record.key, headers=headers)),)
+        letter = NewRecord(topic.name, record.value, record.key, headers=headers)
+        job.outputs = (self.writer.serializer.raw(letter),)
 
     async def _prepare(self, preparation: Preparation) -> None:
         """Look up an output's topic and schema, with retries in an outage. A failure is left in `preparation.error`.
