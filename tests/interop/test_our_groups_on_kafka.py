@@ -4,10 +4,11 @@
 """
 
 import asyncio
+import random
 
 import pytest
 
-from ottla.client import Admin, Consumer, GroupSettings, Producer, TopicPartition
+from ottla.client import Admin, Consumer, DeadLetters, GroupSettings, Producer, ProducerSettings, TopicPartition
 from ottla.client.admin.groups import GroupDescription, GroupListing
 from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.errors import GroupIdNotFound, NonEmptyGroup, UnknownMemberId
@@ -140,5 +141,30 @@ def test_a_static_member_that_is_gone_is_removed_by_name(broker: Broker, topic: 
             assert (described.state, described.members) == ("Empty", [])
             (refused,) = (await admin.groups.remove_members(topic, left, return_errors=True)).values()
             assert isinstance(refused, UnknownMemberId)
+
+    asyncio.run(work())
+
+
+def test_a_large_letter_is_stored_and_a_replay_leaves_it_out_once_it_is_outdated(broker: Broker, topic: str) -> None:
+    policy = DeadLetters(f"{topic}.dead", bad=LookupError)
+
+    def refuse(record):
+        if record.offset < 2:
+            raise LookupError
+
+    async def work() -> None:
+        async with Admin(broker.address) as admin:
+            configs = {"cleanup.policy": "compact", "max.message.bytes": "3000000"}
+            await admin.create_topic(topic, partitions=1, replication_factor=1, configs=configs)
+        async with Producer(broker.address, settings=ProducerSettings(max_request_size=3_000_000)) as producer:
+            for key, value in [("a", random.Random(1).randbytes(2_000_000)), ("b", b"1"), ("a", b"2")]:
+                await producer.send(topic, value, key=key)
+        async with member(broker, topic, "consumer") as consumer:
+            await consumer.subscribe(topic)
+            await consumer.process(refuse, on_error=policy, until_end=True)
+            records = []
+            assert await consumer.replay(records.append, policy) == (1, 1)
+            assert await consumer.replay(records.append, policy, outdated="skip") == (1, 0)
+        assert [record.key for record in records] == [b"b"]
 
     asyncio.run(work())

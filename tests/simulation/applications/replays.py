@@ -297,7 +297,8 @@ class Replayer(WorkerApplication):
         """Without a producer, a replay counts the letters behind an open transaction, and leaves them to the next."""
         still_bad = len(self._tried - self._finished)
         is_any_hidden = not self.archive.has_producer and (not reaches_all or self.archive.hidden_until >= began)
-        untried = [letter for letter in self.archive.letters if letter not in self._tried]
+        own = [one for one in self.archive.letters if one.group == self.archive.name and one.may_be_committed]
+        untried = [letter for letter in own if letter not in self._tried]
         # A letter that has come too late for the check is left, and so are the later letters of its lane.
         most_left = sum(one.stored_at >= began or (one.is_outdated and self._outdated is None) for one in untried)
         is_right = still_bad <= result.unfinished <= (math.inf if is_any_hidden else still_bad + most_left)
