@@ -834,8 +834,8 @@ def check_bulk_arguments(topic: object, values: object, key: object, headers: He
 def iterate_values(values: Iterable[Any]) -> Iterator[Any]:
     """Return the iterator for `send_many`, unless it would yield columns or fields. A subclass may define its own."""
     for module, name, expected in _NOT_ITERABLE_BY_ROWS:
-        kind = getattr(sys.modules.get(module), name, None)
-        if isinstance(kind, type) and isinstance(values, kind) and type(values).__iter__ is kind.__iter__:
+        kind: Any = getattr(sys.modules.get(module), name, None)
+        if kind in type(values).__mro__ and type(values).__iter__ is kind.__iter__:
             raise wrong_type("values", values, expected)
     return iter(values)
 
