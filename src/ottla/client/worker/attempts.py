@@ -16,8 +16,10 @@ Four cases leave the usual path:
 """
 
 import asyncio
+import time
 from collections.abc import Callable
 from contextvars import ContextVar
+from functools import partial
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, NamedTuple
 
@@ -39,9 +41,10 @@ from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.reasons import reason_of
 from ottla.client.worker.retries import RetryRequested, explain_raised_retry
 from ottla.client.worker.schedule import Schedule
-from ottla.common.clock import real_monotonic
 
 _log = client_logger(__name__)
+_now: Final[Callable[[], float]] = partial(time.perf_counter)
+"""Like `real_monotonic`, without the cost of a Python function."""
 
 
 class Attempt:
@@ -56,7 +59,7 @@ class Attempt:
     def __init__(self, work: Work | None) -> None:
         self.work = work
         self.called_at = 0.0
-        """When the handler was called, or 0 while it is not running."""
+        """When the handler was called. It is 0 before that, and once a failed call is measured."""
 
 
 CURRENT: Final[ContextVar[Attempt]] = ContextVar("attempt")
@@ -111,6 +114,9 @@ class Attempts:
         self._dead_letters = dead_letters
         self._letters = letters
         self._meter = meter
+        self._add_call: Callable[[float, int], None] = meter.add_call
+        if options.uses_threads:
+            self._add_call = meter.add_call_on_thread
         self._preparations = preparations
         self._fail = fail
         self._post = post
@@ -134,20 +140,15 @@ class Attempts:
             given = self._record_of(work)
         else:
             return None
-        attempt.called_at = real_monotonic()
+        attempt.called_at = _now()
         return self._handler(given)
 
-    def _measure_call(self, attempt: Attempt, handled_records: int) -> None:
+    def _measure_failed_call(self) -> None:
         """Note how long the handler has run, unless it was not called or that is noted already."""
-        if not attempt.called_at:
-            return
-        seconds = real_monotonic() - attempt.called_at
-        attempt.called_at = 0.0
-        if self._uses_threads:
-            with self._meter.lock:
-                self._meter.add_call(seconds, handled_records)
-        else:
-            self._meter.add_call(seconds, handled_records)
+        attempt = CURRENT.get()
+        if attempt.called_at:
+            self._add_call(_now() - attempt.called_at, 0)
+            attempt.called_at = 0.0
 
     def _is_admitted(self, job: Job) -> bool:
         """Return whether the handler gets a record. The default check is skipped for a record without headers."""
@@ -187,7 +188,7 @@ class Attempts:
 
     def consult(self, work: Work, error: Exception) -> object:
         """Decide about an error. Return a split, `Retry`, `Skip` or None to stop the worker, or an awaitable of one."""
-        self._measure_call(CURRENT.get(), 0)  # the time of `on_error` is not the handler's
+        self._measure_failed_call()  # the time of `on_error` is not the handler's
         jobs = work.jobs
         if isinstance(error, _MustRunAlone):
             return _Split([jobs[: error.index], [jobs[error.index]], jobs[error.index + 1 :]])
@@ -216,11 +217,15 @@ class Attempts:
     # ---- the ways in which an attempt ends
 
     def finish(self, work: Work) -> None:
-        """End an attempt that has succeeded."""
+        """End an attempt that has succeeded. This repeats `_end`, to save a call for each record."""
         self._letters.run = 0  # a success ends the run of consecutive dead letters
-        # A stage may refuse the outputs of some of a batch's records.
-        count = sum(job.refusal is None for job in work.handled) if isinstance(work, Batch) else 1
-        self._end(work, is_finished=True, handled_records=count)
+        attempt = CURRENT.get()
+        if attempt.called_at:
+            # A stage may refuse the outputs of some of a batch's records.
+            count = 1 if isinstance(work, Job) else sum(job.refusal is None for job in work.handled)
+            self._add_call(_now() - attempt.called_at, count)
+        attempt.work = None
+        self._schedule.end(work, is_finished=True)
 
     def end_interrupted(self, work: Work) -> None:
         """End an attempt that does not count, because one of its records or the whole call is given up.
@@ -293,10 +298,9 @@ class Attempts:
             message = "the handler has returned outputs; to write them, use `transform`, or give `replay` a producer"
         self.end_failed(work, TypeError(message))
 
-    def _end(self, work: Work, *, is_finished: bool, handled_records: int = 0) -> None:
-        attempt = CURRENT.get()
-        self._measure_call(attempt, handled_records)
-        attempt.work = None
+    def _end(self, work: Work, *, is_finished: bool) -> None:
+        self._measure_failed_call()
+        CURRENT.get().work = None
         self._schedule.end(work, is_finished=is_finished)
 
     # ---- retries

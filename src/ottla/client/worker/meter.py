@@ -18,8 +18,7 @@ class HandlerMeter:
         self.seconds = 0.0
         self.calls = [0] * (len(BUCKET_SECONDS) + 1)
         """For each bucket, the calls that were too long for the bucket before it."""
-        self.lock = threading.Lock()
-        """Held by a handler's thread during `add_call`. Handlers on the event loop save its cost."""
+        self._lock = threading.Lock()
 
     def add_call(self, seconds: float, handled_records: int) -> None:
         bucket = 0 if seconds <= _SHORTEST else bisect_left(BUCKET_SECONDS, seconds)  # short calls would feel a search
@@ -27,6 +26,11 @@ class HandlerMeter:
         self.seconds += seconds
         self.handled_records += handled_records
 
+    def add_call_on_thread(self, seconds: float, handled_records: int) -> None:
+        """Like `add_call`, with a lock whose cost the handlers on the event loop can save."""
+        with self._lock:
+            self.add_call(seconds, handled_records)
+
     def add_failure(self) -> None:
-        with self.lock:
+        with self._lock:
             self.failed_attempts += 1
