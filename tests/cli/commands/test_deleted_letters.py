@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.client import DeadLetters, ProducerSettings, sync
+from ottla.client import DeadLetters, ProducerSettings, TopicPartition, sync
 from tests.cli.harness import Ottla
 from tests.server.console.support import TIME_LIMITS, confirm, submit, text_of, visiting
 
@@ -95,8 +95,34 @@ def test_an_open_transaction_stops_only_a_deletion_of_what_it_hides(broker, ottl
         assert ottla("topics trim dead --before 3").code == 0
 
 
+@pytest.mark.parametrize("line", DELETIONS)
+def test_letters_are_counted_although_the_sample_runs_out_of_time(broker, ottla, monkeypatch, line):
+    monkeypatch.setattr("ottla.toolkit.search.letters.SAMPLE_SECONDS", 0)
+    assert "deletes 3 unfinished" in ottla(line).err
+    replay(broker)
+    assert ottla(line).code == 0
+
+
+@pytest.mark.parametrize("api", ["Fetch", "ListOffsets"])
+def test_a_topic_that_cannot_be_read_stops_its_deletion_only_if_it_keeps_records_for_ever(broker, ottla, api):
+    broker.faults.error(api, "UNKNOWN_SERVER_ERROR")
+    assert "unfinished dead letters of dead, which could not be counted" in ottla("topics delete dead").err
+    assert ottla("topics delete t").code == 0
+
+
+def test_letters_are_found_behind_partitions_that_have_only_transaction_markers(ottla_broker, ottla):
+    ottla_broker.create_topic("dead", partitions=9, configs={"retention.ms": "-1"})
+    settings = ProducerSettings(transactional_id="stage")
+    with sync.Producer(ottla_broker.address, settings=settings) as producer, producer.transaction():
+        for number in range(9):
+            producer.send("dead", b"v", partition=number, headers={"ottla.dead.origin": b"t-0@%d" % number})
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.delete_records({TopicPartition("dead", number): 1 for number in range(8)})
+    assert "deletes 1 unfinished" in ottla("topics delete dead").err
+
+
 def test_only_the_ends_of_another_topic_are_read(ottla_broker, ottla):
-    ottla_broker.create_topic("events", partitions=1)
+    ottla_broker.create_topic("events", partitions=1, configs={"retention.ms": "-1"})
     for _ in range(200):
         ottla_broker.produce("events", bytes(30_000))
     ottla_broker.clear_requests()

@@ -5,6 +5,9 @@ they delete records. A count reads the whole topic, because a letter's receipt c
 
 Nothing marks a topic as a dead-letter topic, and an ordinary topic may be huge. So a topic is only read if one of its
 oldest or latest records is a letter or a receipt. If the user may not read a topic, it passes for an ordinary one.
+
+That sample may show no record at all, for example during a failover. The topic is then read if it keeps its records
+for ever, because a worker gives its dead-letter topic that setting.
 """
 
 import asyncio
@@ -17,14 +20,16 @@ from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.lag import measure_without_commits
 from ottla.client.network.metadata import TopicInfo
-from ottla.client.worker.letters.letter_format import REPLAYED, is_letter
+from ottla.client.worker.letters.letter_format import REPLAYED, UNLIMITED, is_letter
 from ottla.client.worker.replay_letters import LetterIndex
 from ottla.common.inputs.wording import count_text
+from ottla.common.records.record import Record
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.toolkit.manage.impact import Impact
 from ottla.toolkit.manage.permissions import topic_denials
 from ottla.toolkit.manage.sizes import partitions_of
+from ottla.toolkit.manage.topic_settings import topic_settings
 from ottla.toolkit.search.fetching import Ranges, committed_ranges, read_ranges
 
 SAMPLE_SECONDS: Final = 10.0
@@ -32,6 +37,7 @@ _SAMPLED_PARTITIONS: Final = 8
 _SAMPLED_OFFSETS: Final = 10
 """At each end of a partition. The very last offsets may hold transaction markers."""
 _TOPICS_AT_ONCE: Final = 8
+_RETENTION: Final = "retention.ms"
 
 
 async def read_into(index: LetterIndex, admin: Admin, ranges: Ranges) -> None:
@@ -62,7 +68,7 @@ async def impact_on_letters(
 async def _find_harm(
     admin: Admin, topic: TopicInfo, before: Mapping[TopicPartition, int] | None, seconds: float | None
 ) -> str | None:
-    if not await _has_letters(admin, topic):
+    if not await _may_have_letters(admin, topic):
         return None
     count = None
     with suppress(KafkaError, TimeoutError):
@@ -76,8 +82,9 @@ async def _find_harm(
     return f"this deletes {count_text(count, 'unfinished dead letter')} of {topic.name}. {reason}"
 
 
-async def _has_letters(admin: Admin, topic: TopicInfo) -> bool:
-    """Return whether a few records from both ends of the topic include a letter or a receipt."""
+async def _may_have_letters(admin: Admin, topic: TopicInfo) -> bool:
+    """Judge by a few records from both ends of the topic, or by its retention if none of them can be read."""
+    has_ordinary_records = False
     with suppress(KafkaError, TimeoutError):
         async with asyncio.timeout(SAMPLE_SECONDS):
             if await topic_denials(admin, [topic.name], Operation.READ):  # the broker would log each refused fetch
@@ -86,18 +93,23 @@ async def _has_letters(admin: Admin, topic: TopicInfo) -> bool:
             logs = [(row.partition, row.stored) for row in rows if row.stored]
             for partition, log in logs[:_SAMPLED_PARTITIONS]:
                 for offsets in (log[-_SAMPLED_OFFSETS:], log[:_SAMPLED_OFFSETS]):
-                    if await _has_letter_at(admin, partition, offsets):
+                    records = await _records_at(admin, partition, offsets)
+                    if any(is_letter(record) or REPLAYED in dict(record.headers) for record in records):
                         return True
-    return False
+                    has_ordinary_records |= bool(records)
+    if has_ordinary_records:
+        return False
+    settings = (await topic_settings(admin, [topic.name], [_RETENTION])).get(topic.name, {})
+    return _RETENTION in settings and settings[_RETENTION].value == UNLIMITED
 
 
-async def _has_letter_at(admin: Admin, partition: TopicPartition, offsets: range) -> bool:
+async def _records_at(admin: Admin, partition: TopicPartition, offsets: range) -> list[Record]:
+    records: list[Record] = []
     with suppress(KafkaError):  # if these records are corrupt, for example, others may still show a letter
         async with aclosing(read_ranges(admin.cluster, {partition: offsets})) as runs:
             async for run in runs:
-                if any(is_letter(record) or REPLAYED in dict(record.headers) for record in run.records):
-                    return True
-    return False
+                records += run.records
+    return records
 
 
 async def _count_deleted(admin: Admin, topic: TopicInfo, before: Mapping[TopicPartition, int] | None) -> int | None:
