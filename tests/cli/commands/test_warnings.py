@@ -1,5 +1,6 @@
 """`ottla produce` reports what was probably not meant, and a dry run what would be refused."""
 
+import json
 import zlib
 
 import httpx
@@ -122,7 +123,7 @@ def test_a_user_with_few_permissions_is_told_which_one_is_missing(ottla, ottla_b
     acls = [Acl("User:ANONYMOUS", *one, permission=Permission.DENY) for one in denied]
     with sync.Admin(ottla_broker.address) as admin:
         admin.create_acls([Acl("User:ANONYMOUS", Operation.READ, Resource.TOPIC, "t"), *acls])
-    refused = ottla("produce t", "v\n")
-    assert (refused.code, "cluster" in refused.err.lower()) == (1, False)
+    refused = ottla("produce t --json", "v\n")
+    assert (refused.code, json.loads(refused.out)["error"]) == (1, "CLUSTER_AUTHORIZATION_FAILED")
     assert "needs the Write permission on topic 't'" in refused.err
     assert "only the groups that you may describe" in ottla("groups list").err

@@ -26,8 +26,8 @@ class ProduceReport:
 
     def show(self, problem: Exception | None = None, *, is_interrupted: bool = False) -> None:
         """Print the summary and the error, if any. --quiet suppresses only a successful summary."""
-        if isinstance(problem, ClusterAuthorizationFailed):
-            problem = as_write_denial(problem, self._topic)
+        if isinstance(problem, ClusterAuthorizationFailed):  # only the text changes, because scripts compare the code
+            problem = ClusterAuthorizationFailed(str(as_write_denial(problem, self._topic)))
         producer = self._producer
         seconds = time.monotonic() - self._started
         is_uncommitted = self._is_atomic and (problem is not None or is_interrupted)
