@@ -19,6 +19,7 @@ from ottla.errors import KafkaStorageError
 from ottla.model import TopicId, TopicPartition
 from ottla.server.server import Server, StartError
 from ottla.server.storage.fs.files import LocalFileSystem
+from ottla.server.storage.logdir.directory import parse_meta_properties
 from ottla.testing.cluster import broker_in_thread
 from tests.server.storage.disks import FaultyDisk
 from tests.server.storage.harness import TOPIC_ID, TP, LogHarness, start_manager
@@ -106,7 +107,22 @@ def test_a_start_that_a_damaged_small_file_stops_says_little_and_names_verify(da
     message = startup_error(data).replace(str(data), "")
     assert (name in message, "run `ottla storage verify`" in message) == (True, True), message
     assert message.isprintable() and len(message) < 300, message
-    assert problems(data)
+    verified = CliRunner().invoke(cli, ["storage", "verify", str(data)], catch_exceptions=False)
+    assert (verified.exit_code, "run `ottla storage repair`" in verified.stderr) == (1, True)
+
+
+def test_a_corrupt_identity_can_be_rewritten_from_what_verify_says(data):
+    path = data / "meta.properties"
+    old = parse_meta_properties(path.read_text(), path.name)
+    path.write_bytes(bytes(100))
+    assert "rewrite it with version=1 and its cluster.id, node.id and directory.id" in problems(data)[0]
+    known = f"version=1\ncluster.id={old.cluster_id}\nnode.id={old.node_id}\n"
+    path.write_text(known)
+    directory_id = problems(data)[0].rpartition("expects ")[2]
+    path.write_text(f"{known}directory.id={directory_id}\n")
+    assert problems(data) == []
+    with serve(data) as broker:
+        assert len(read_all(broker)) == 5
 
 
 def test_the_parents_of_a_new_directory_are_synced(tmp_path):

@@ -97,6 +97,8 @@ def verify(directories: list[str], as_json: bool) -> None:
     for remark in verdict.remarks + verdict.doubts:
         say(f"remark: {remark.path}: {remark.problem}")
     _print_findings(verdict.findings, as_json)
+    if verdict.findings:
+        say("to mend this, run `ottla storage repair`, with --from-backup if you can; see docs/operations/repair.md")
     say(f"{count_text(count, 'partition')} read, {count_text(len(verdict.findings), 'finding')}")
     sys.exit(1 if verdict.findings else 0)
 

@@ -151,7 +151,8 @@ class Survey:
         try:
             directory.meta = directory.read_meta()
         except DirectoryError as error:
-            self.findings.append(Finding(path, f"is corrupt: it{str(error).removeprefix(path)}"))
+            remedy = "if no backup has it, rewrite it with version=1 and its cluster.id, node.id and directory.id"
+            self.findings.append(Finding(path, f"is corrupt: it{str(error).removeprefix(path)}; {remedy}"))
             return
         was_used = self.files.exists(f"{directory.path}/{RECOVERY_POINTS}")
         if directory.meta is None and (was_used or self.files.exists(directory.partition_path(METADATA_PARTITION))):
