@@ -15,6 +15,7 @@ from ottla.common.schemas.wire import frame, frame_in_header
 from ottla.tables import RecordMismatch, TableError, read_topic
 from ottla.toolkit.tables.columns import JSON
 from tests.cli.harness import Ottla
+from tests.client.registry.scripted import scripted_registry
 
 NOON = datetime(2026, 5, 4, 12, tzinfo=UTC)
 
@@ -415,6 +416,21 @@ def test_the_topics_own_subject_comes_before_that_of_another_topics_producer(reg
         register(order_of("JSON", quantity=quantity), subject)
     fill(encode({"id": 1}))
     assert fields_of(read()) == [{"id": 1, "quantity": 1}]
+
+
+@pytest.mark.parametrize("subject", ["t-value", "shop.Order"])
+def test_a_latest_json_schema_that_cannot_be_parsed_does_not_stop_a_read_of_older_records(fill, read, subject):
+    own = {"schemaType": "JSON", "schema": order_of("JSON").text}
+    latest = own | {"schema": '{"$ref": "address.json"}'}  # other registries accept a reference that they lack
+    routes = {
+        "/schemas/ids/1": (200, own),
+        f"/subjects/{subject}": (200, own | {"subject": subject, "id": 1, "version": 1}),
+        f"/subjects/{subject}/versions/latest": (200, latest | {"subject": subject, "id": 2, "version": 2}),
+    }
+    fill(frame(1, b'{"id": 1}'))
+    with scripted_registry(routes) as server:
+        assert fields_of(read(registry=server.url)) == [{"id": 1}]
+        assert f"/subjects/{subject}/versions/latest" in server.paths
 
 
 @pytest.mark.parametrize("title", ["", "An order / a refund", ":.x:", "a" * 2000, "a\nb", "__GLOBAL"], ids=len)

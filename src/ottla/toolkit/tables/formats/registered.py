@@ -1,6 +1,7 @@
 """Finds the reader for a key or value that names its schema in a registry."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, partial
 from typing import Any, cast
 
@@ -35,8 +36,7 @@ class RegisteredReaders:
     """
 
     def __init__(self, registry: RegistryClient, topic: str, part: str, json_reader: FormatReader) -> None:
-        self._registry, self._topic = registry, topic
-        self._is_key = part == "key"
+        self._registry, self._topic, self._is_key = registry, topic, part == "key"
         self._finders: dict[int | str, Finder | str] = {}
         self._by_prefix: dict[bytes, Finder] = {}
         self._json = json_reader
@@ -48,15 +48,15 @@ class RegisteredReaders:
     def _load_latest(self, subject: str) -> Any:
         """Return a subject's latest version, as an Avro reader or the root of a JSON Schema, or else None."""
         found = shared_loop().run(unless_missing(self._registry.version(subject)))
-        if found is None or found.schema.type is SchemaType.PROTOBUF:
-            return None
-        parsed: Any = shared_loop().run(self._registry.parse(found.schema))
-        if found.schema.type is SchemaType.JSON:
-            self.json_schemas.append(parsed.root)
-            return parsed.root
-        reader = self._avro(parsed, None)
-        self.latest_type = merged(self.latest_type, reader.learn([]))
-        return reader
+        if found is not None and found.schema.type is SchemaType.AVRO:
+            reader = self._avro(shared_loop().run(self._registry.parse(found.schema)), None)
+            self.latest_type = merged(self.latest_type, reader.learn([]))
+            return reader
+        if found is not None and found.schema.type is SchemaType.JSON:
+            with suppress(InvalidSchema):  # another registry may accept it, and older records can be read without it
+                self.json_schemas.append(cast(Any, shared_loop().run(self._registry.parse(found.schema))).root)
+                return self.json_schemas[-1]
+        return None
 
     def find(self, data: bytes, headers: Headers) -> tuple[FormatReader, bytes]:
         """Return a reader and its payload. Raises `ValueError`."""
