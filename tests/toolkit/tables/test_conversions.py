@@ -62,6 +62,8 @@ def first_cells(rows):
         ("select [w, 'next'] from t where n = 2", '["3.10", "next"]'),
         ("select json_object('is', w, 'of', [id]) from t where n = 2", '{"is": "3.10", "of": ["42"]}'),
         ("select json_array(w, n) from t where n = 2", '["3.10", 2]'),
+        ("select json_object(w, n) from t where n = 2", '{"3.10": 2}'),
+        ("select w from t where n = 2 union all select amount from t where n = 1", '"3.10" "2.5"'),
         ("select w from t order by string_split(w, '.')::int[]", '"3.1" "3.9" "3.10"'),
         ("select any_value(v) from t", '"3.1"'),
         ("select mode(w) from t where n = 2", '"3.10"'),
@@ -104,6 +106,8 @@ def test_a_field_stays_as_it_is_stored(ask, warned, text, expected):
         ("select unnest([id, qty]) x from u order by x", "7 8 9 100"),
         ("select list_max([id, qty]) from u", "100 9"),
         ("select list_sum([id, qty]) from u", "107 17"),
+        ("select [id, amount][1] from t", "7.00 42.00 100.00"),
+        ("select [amount, mixed][2] from t", "2.20 null 10.00"),
         ("select sum(amount) from t", "5.70"),
         ("select sum(mixed) from t", "12.2"),
         ("select count(price) from t", "2"),
@@ -145,6 +149,7 @@ def test_any_other_use_converts_a_field(ask, warned, text, expected):
         "select n from t order by w",
         "select list_max([w, v]) from t",
         "select [w, id], max(id) over () from t",
+        "select [w, amount] from t",
         "select to_json(w) from t",
     ],
 )
@@ -161,6 +166,7 @@ def test_versions_are_not_converted_unless_the_query_uses_them_only_as_numbers(a
         (["20260504.9", "20260504.10"], True),
         (["9.5", "10.50"], False),
         (["110.5", "10.50", "-10.5"], False),
+        (["250000.5", "310000.50", "-1250.5", "1250.50"], False),
         (["3.10", "3.11", "3", "3.125"], False),
     ],
 )

@@ -130,12 +130,12 @@ class StringInference:
     def _find_version(self, values: pa.Array) -> str | None:
         """A program pads all fractions with zeros, or none. So `1.10` beside `1.9` is probably no number."""
         numerals = pa.concat_arrays([self._fractions, values.filter(matching(values, r"^-?\d*\.\d+$"))])
-        # A query also demands the same whole part. Its last four digits stand for it, so that `_fractions` stays small.
         wholes = pc.list_element(pc.split_pattern(numerals, "."), 0)
-        wholes = pc.utf8_slice_codeunits(wholes, -4, 0 if self._rules.keeps_versions else None)
+        wholes = pc.utf8_slice_codeunits(wholes, 0, 0 if self._rules.keeps_versions else None)  # workbooks ignore them
         lengths = pc.subtract(pc.binary_length(numerals), pc.find_substring(numerals, "."))
         shapes = pc.if_else(pc.ends_with(numerals, "0"), pc.negate(lengths), lengths)
-        self._fractions = _one_of_each(numerals, pc.binary_join_element_wise(wholes, shapes.cast(pa.string()), " "))
+        kinds = pc.binary_join_element_wise(wholes, shapes.cast(pa.string()), " ")
+        self._fractions = _one_of_each(numerals, kinds)[:10_000]  # this limits memory, and versions have far fewer
         for padded in (shape for shape in pc.unique(shapes).to_pylist() if shape < 0):
             has_shorter = pc.is_in(wholes, wholes.filter(pc.less(lengths, -padded)))
             if len(versions := numerals.filter(pc.and_(pc.equal(shapes, padded), has_shorter))):

@@ -101,9 +101,11 @@ class Conversions:
 
     def _with_shared_marks(self, types: _Types, plan: Plan) -> _Types:
         """Give the fields that meet in a `union` one type with all their marks, so that DuckDB keeps that type."""
-        for marks in plan.unions:
+        for marks, is_list in plan.unions:
             fields = types.keys() & map(self._fields.get, marks)
-            if len({types[field] for field in fields}) > 1:
+            # A list cannot hold both doubles and strings. Such fields keep their own marks, and so get converted.
+            are_doubles = {self._readings[field].source == pa.float64() for field in fields & self._convertible}
+            if len({types[field] for field in fields}) > 1 and not (is_list and are_doubles == {True, False}):
                 return types | dict.fromkeys(fields, f"ENUM{tuple(sorted(marks))}")
         return types
 
@@ -244,7 +246,7 @@ class Conversions:
 
 def _refuses_text(error: str) -> bool:
     """Only the first line counts, because the others list what a function does accept."""
-    return re.match(r".*\bVARCHAR\b", error) is not None
+    return re.match(r".*(?<!must be )\bVARCHAR\b", error) is not None
 
 
 def _without(types: _Types, fields: Collection[Field]) -> _Types:

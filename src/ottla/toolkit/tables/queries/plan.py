@@ -74,7 +74,7 @@ class Plan:
         nodes: The operators and expressions.
         uses: The uses of each mark.
         equalities: The marks that are tested for equality with each other.
-        unions: The marks that meet in one column of a `union`, or in one list, where DuckDB drops them.
+        unions: The marks that DuckDB drops where they meet in a `union` or in a list, and whether it is a list.
         groupings: For each operator, the reads that give it rows, and the marks of the values by which it groups them.
         joins: The tables that meet in a join.
         ordered_texts: The names of the strings and JSON values without a mark that the query orders. That of a column
@@ -90,7 +90,7 @@ class Plan:
         self.nodes: list[Node] = []
         self.uses: dict[str, Use] = defaultdict(lambda: Use(0))
         self.equalities: list[set[str]] = []
-        self.unions: list[set[str]] = []
+        self.unions: list[tuple[set[str], bool]] = []
         self.groupings: list[tuple[Counter[str], list[set[str]]]] = []
         self._compared: list[set[str]] = []
         self.joins: list[tuple[str, str]] = []
@@ -104,9 +104,9 @@ class Plan:
         for node in self.nodes:
             if node.get("type") in ("LOGICAL_UNION", "LOGICAL_EXCEPT", "LOGICAL_INTERSECT"):
                 for column in zip(*(child.get("expressions", ()) for child in node["children"]), strict=False):
-                    self._read_meeting(column)
+                    self._read_meeting(column, is_list=False)
             elif name_of(node) in ("list_value", "array_value"):
-                self._read_meeting(node.get("children", ()))
+                self._read_meeting(node.get("children", ()), is_list=True)
         for node in self.nodes:
             if not self.is_implicit_cast(node):  # what uses its result uses the field
                 self._read(node)
@@ -130,13 +130,13 @@ class Plan:
     def _uncast(self, node: Node) -> Node:
         return self._uncast(node["children"][0]) if self.is_implicit_cast(node) else node
 
-    def _read_meeting(self, values: Sequence[Node]) -> None:
+    def _read_meeting(self, values: Sequence[Node], *, is_list: bool) -> None:
         casts = list(filter(self.is_implicit_cast, values))
         if any(_is_text(self._uncast(one)) for one in values):
             for cast in casts:  # beside text such as `'total'`, a field becomes text whatever its type
                 cast["is_meant"] = True
         else:
-            self.unions.append({mark for cast in casts for mark in _marks_of(self._uncast(cast))})
+            self.unions.append(({mark for cast in casts for mark in _marks_of(self._uncast(cast))}, is_list))
 
     def _read(self, node: Node) -> None:
         name = name_of(node)

@@ -4,7 +4,6 @@
 * Text is cast to be compared with numbers, which rounds `9.5` and turns `007` into 7.
 * A field of JSON text is ordered as text, and so is what `->>` returns.
 * A struct has the names of all its objects, so a question about one object's names gets a wrong answer.
-* Versions such as `3.9` and `3.10` are ordered or merged as numbers.
 * Each row has its own `_offset`, so no two rows are duplicates.
 """
 
@@ -64,23 +63,22 @@ class Stops:
         return use_notations(self._scan, self._texts)
 
     def problems(self) -> Iterator[str]:
-        topic = self._scan.topic
         for path, text in self._texts.items():
             if text.is_doubtful and Use.ORDER in self._uses(path):
                 yield (
-                    f"the query orders {listed([path])} of {topic!r}, which is text because {text.explanation()} "
+                    f"the query orders {listed([path])} of {self._topic!r}, which is text because {text.explanation()} "
                     f"(to compare it as text, add {type_option(path, 'string')})"
                 )
         for path, cell in self._changed_by_cast.items():
             yield (
-                f"DuckDB would change {cell!r} in {listed([path])} of {topic!r} to compare it with a number; "
+                f"DuckDB would change {cell!r} in {listed([path])} of {self._topic!r} to compare it with a number; "
                 "cast both sides to double or to varchar"
             )
         if self._checks_text:
             if paths := [path for path in self._scan.paths_of(JSON) if Use.ORDER in self._uses(path)]:
-                yield advice_on_json(paths, topic)
+                yield advice_on_json(paths, self._topic)
             if paths := self._printed_values():
-                yield f"->> turns {listed(paths)} of {topic!r} into text; write a dot instead, as in after.price"
+                yield f"->> turns {listed(paths)} of {self._topic!r} into text; write a dot instead, as in after.price"
         if sparse := self.absent_names.sparse_objects:
             yield (
                 "the query asks for the names in objects, where each has the names of all others as nulls; "
@@ -88,7 +86,7 @@ class Stops:
             )
         if self._topic in self._conversions.topics_kept_apart():
             yield (
-                f"* includes _offset, so no two rows of {topic!r} count as equal; name the columns, "
+                f"* includes _offset, so no two rows of {self._topic!r} count as equal; name the columns, "
                 f"or write * exclude ({', '.join(RECORD_COLUMNS)})"
             )
 
