@@ -32,7 +32,7 @@ class Pace:
     short_delete_delay_ms: int = 5000
     """Replaces the default delay before objects in the database are deleted, while the cap is short of space."""
     max_pause_seconds: float = 2.0
-    """The longest that sealing or packing pauses for commits."""
+    """The longest that packing pauses for commits."""
     max_refill_seconds: float = 0.003
     """The longest that a commit waits for the next requests of the producers that were just acknowledged."""
     slow_commit_seconds: float = 1.0

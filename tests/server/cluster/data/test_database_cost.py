@@ -1,4 +1,4 @@
-"""What spares PostgreSQL work when it is the store: direct and early seals, giving way, and prompt vacuuming."""
+"""What spares PostgreSQL work when it is the store: direct and early seals, pauses in packing, and prompt vacuuming."""
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -236,23 +236,20 @@ async def test_a_busy_partition_is_sealed_early_and_its_rows_are_deleted_at_once
 
 
 @pytest.mark.parametrize("situation", ["commits", "direct seals", "idle", "backlog"])
-@pytest.mark.parametrize("job", ["seal", "pack"])
 @on_loop
-async def test_sealing_and_packing_pause_for_commits_unless_they_are_far_behind(cluster, monkeypatch, job, situation):
+async def test_packing_pauses_for_commits_unless_it_is_far_behind(cluster, monkeypatch, situation):
     monkeypatch.setattr(writer, "PAUSE_FACTOR", 1e9)
     cluster.limits["max_pause_seconds"] = 3600
     monkeypatch.setattr(packer, "DATABASE_PACK_BYTES", 1)
     monkeypatch.setattr(packer, "LARGE_INLINE_RUN_BYTES", 1000)
     if situation == "backlog":
-        monkeypatch.setattr(sealer, "MAX_BACKLOG_BYTES", 0)
         monkeypatch.setattr(packer, "PACK_RUNS", 1)
     node = await cluster.start(TP, OTHER)
     for _ in range(2):
         await node.write(bytes(500), bytes(500))
         node.log.log(TP).roll()
-    node.jobs.sealer.check_backlog([node.log.led(TP)])
     stored, release = node.hold_next_upload()
-    running = node.log.leadership.tasks.spawn(getattr(node.jobs, job)())
+    running = node.log.leadership.tasks.spawn(node.jobs.pack())
     await stored.wait()
     if situation == "direct seals":
         await node.write(BULK, partition=OTHER)
@@ -271,26 +268,26 @@ async def test_sealing_and_packing_pause_for_commits_unless_they_are_far_behind(
 
 
 @on_loop
-async def test_deleting_sealed_rows_pauses_for_commits_until_the_regular_collection(cluster, monkeypatch):
+async def test_one_pass_seals_all_busy_partitions_and_deletes_their_rows_although_commits_go_on(cluster, monkeypatch):
     async def delete_beside_a_commit(*arguments):
         await wal.delete_rows(*arguments)
         await node.write(b"meanwhile")
-        has_deleted.set()
 
-    monkeypatch.setattr(writer, "PAUSE_FACTOR", 1e9)
-    cluster.limits["max_pause_seconds"] = 3600
     monkeypatch.setattr(wal, "PAGE_INLINE_BYTES", 200_000)
     monkeypatch.setattr(collector, "delete_rows", delete_beside_a_commit)
-    node, has_deleted = await cluster.start(TP), asyncio.Event()
-    await node.write(*[bytes(100_000)] * 6)
-    await node.seal()
-    node.log.leadership.tasks.spawn(node.jobs.collect_sealed())
-    await has_deleted.wait()
-    await node.write(*[b"in the pause"] * 20)
-    large_rows = "select count(*) from wal where length(inline_bytes) > 1000"
-    assert await cluster.sql(large_rows) == 4
-    await node.jobs.collector.collect()
-    assert await cluster.sql(large_rows) == 0
+    node = await cluster.start(TP, OTHER)
+    batches = len(LARGE) // 100_000 + 1
+    for _ in range(batches):  # each row has runs of both partitions
+        await asyncio.gather(*(durable(node.append(bytes(100_000), one)) for one in (TP, OTHER)))
+    stored, release = node.hold_next_upload()
+    sealing = asyncio.create_task(node.jobs.seal())
+    await stored.wait()
+    await node.write(b"meanwhile")
+    release.set()
+    await sealing
+    assert [node.log.led(one).sealed_end for one in (TP, OTHER)] == [batches, batches]
+    await node.jobs.collect_sealed()
+    assert await cluster.sql("select count(*) from wal where length(inline_bytes) > 1000") == 0
 
 
 @on_loop
@@ -308,7 +305,7 @@ async def test_garbage_is_deleted_although_the_vacuums_in_between_fail(cluster, 
 
 
 @on_loop
-async def test_a_prompt_vacuum_runs_only_where_it_helps_and_restores_the_settings(cluster, monkeypatch):
+async def test_a_prompt_vacuum_runs_when_the_log_has_advanced_and_restores_the_settings(cluster, monkeypatch):
     async def vacuums():
         cluster.clock.advance(vacuum.PAUSE_SECONDS)
         await node.jobs.check_snapshots()
@@ -319,9 +316,6 @@ async def test_a_prompt_vacuum_runs_only_where_it_helps_and_restores_the_setting
     node.jobs._vacuums = [vacuum.PromptVacuum(cluster.session, cluster.clock, "wal")]
     settings = "select array_agg(setting order by name) from pg_settings"
     before = await cluster.sql(settings)
-    monkeypatch.setattr(vacuum, "_LOGS_HINTS", f"({vacuum._LOGS_HINTS}) is null")
-    assert await vacuums() == 0
-    monkeypatch.setattr(vacuum, "_LOGS_HINTS", f"not {vacuum._LOGS_HINTS}")
     assert (await vacuums(), await vacuums()) == (1, 1)
     for name in ("MIN_LOG_BYTES", "INDEX_SHARE"):
         monkeypatch.setattr(vacuum, name, 0)
@@ -333,3 +327,19 @@ async def test_a_prompt_vacuum_runs_only_where_it_helps_and_restores_the_setting
         assert await vacuums() == 1
     assert await vacuums() == 2
     assert await cluster.sql(settings) == before
+
+
+@on_loop
+async def test_a_broker_vacuums_only_after_it_has_changed_something(cluster, monkeypatch):
+    async def vacuums():
+        await node.jobs.vacuum_after_changes()
+        return await cluster.sql("select pg_stat_get_vacuum_count('wal'::regclass)")
+
+    for name in ("MIN_LOG_BYTES", "INDEX_SHARE"):
+        monkeypatch.setattr(vacuum, name, 0)
+    node = await cluster.start(TP)
+    await node.write(LARGE)
+    await node.jobs.seal()
+    assert (await vacuums(), await vacuums()) == (1, 1)
+    await node.jobs.collect_sealed()
+    assert (await vacuums(), await vacuums()) == (2, 2)

@@ -4,7 +4,7 @@ An object is deleted only by way of the table `garbage`, after a delay that prot
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import suppress
 from typing import Final
 from uuid import UUID
 
@@ -73,15 +73,13 @@ class Collector:
             first = "select lease.id from lease, cluster where not fenced and state = $1 order by 1 limit 1"
             return bool(await connection.fetchval(first, ACTIVE) == self._lease)
 
-    async def collect_wal(
-        self, lease: UUID, around_page: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
-    ) -> None:
+    async def collect_wal(self, lease: UUID) -> None:
         """Delete the rows whose records are all sealed or deleted, a page at a time."""
         async with self._session.use() as connection:
             end_seq = await connection.fetchval("select coalesce(max(seq), 0) from wal where lease = $1", lease)
         seq = 0
         while seq < end_seq:
-            async with around_page(), self._session.use() as connection:
+            async with self._session.use() as connection:
                 page = await read_live_runs(connection, lease, seq)
                 if dead := [number for number, runs in page.items() if not runs]:
                     await delete_rows(connection, lease, dead)

@@ -61,6 +61,8 @@ class Maintenance:
         self._session = services.database.session(is_background=True)
         self.sealer = committer.sealer
         self._collected_bytes = 0
+        self._vacuumed_changes = 0, 0
+        """The number of the last commit, and `_collected_bytes`, when vacuuming was last considered."""
         self._packer = Packer(writer, services.store, self._session)
         self._compactor = Compactor(writer, services.store, pager, resources.context, resources.cache)
         self._old_snapshots = OldSnapshots(self._session, self._clock)
@@ -91,7 +93,7 @@ class Maintenance:
         }
         if resources.services.store.is_in_database:
             jobs["collecting sealed records"] = self.collect_sealed, lambda: 0
-            jobs["vacuuming"] = self.vacuum, lambda: 0
+            jobs["vacuuming"] = self.vacuum_after_changes, lambda: 0
             jobs["the snapshot check"] = self.check_snapshots, lambda: SNAPSHOT_INTERVAL_MS
         self.cap.hold_until_checked()
         for name, (job, interval_ms) in jobs.items():
@@ -114,14 +116,18 @@ class Maintenance:
         await self.sealer.seal(self._partitions)
 
     async def collect_sealed(self) -> None:
-        """Delete WAL rows soon after their sealing. That reads all rows, so it waits until a third may be dead.
-
-        This gives way to commits. If it falls behind, the regular collection deletes the rest at full speed.
-        """
+        """Delete WAL rows soon after their sealing. That reads all rows, so it waits until a third may be dead."""
         new_bytes = self.sealer.sealed_bytes - self._writer.direct_bytes - self._collected_bytes
         if new_bytes >= EARLY_SEAL_BYTES and 2 * new_bytes >= sum(one.tail_bytes for one in self._partitions):
-            await self.collector.collect_wal(self._writer.lease, self._writer.giving_way)
+            await self.collector.collect_wal(self._writer.lease)
             self._collected_bytes += new_bytes
+
+    async def vacuum_after_changes(self) -> None:
+        """An idle broker has nothing to vacuum, so it does not ask the database."""
+        changes = self._writer.confirmed_seq, self._collected_bytes
+        if changes != self._vacuumed_changes:
+            await self.vacuum()
+            self._vacuumed_changes = changes
 
     async def vacuum(self) -> None:
         if self.sealer.has_old_snapshot:  # each run would visit all pages that have changed since a backup began

@@ -2,6 +2,9 @@
 
 If the database is the store, the copy in the WAL costs as much as the segment, and as much again if it is deleted after
 PostgreSQL's next checkpoint. So busy partitions are sealed early, and large flushes are sealed without a WAL row.
+
+Sealing never pauses for commits. Work that is put off only becomes more expensive, and under a lasting load it would
+come due all at once.
 """
 
 import asyncio
@@ -23,10 +26,7 @@ MAX_TAIL_MS: Final = 3_600_000
 MAX_TAIL_BYTES: Final = 1 << 30
 """For all of a broker's active segments together."""
 MAX_BACKLOG_BYTES: Final = 1 << 30
-"""For all rolled segments. Without it, fast producers could outrun sealing until the disk is full.
-
-From half of this, 512 MiB, sealing no longer gives way to commits, which slows producers. Above all of it, they wait.
-"""
+"""For all rolled segments. Above it, producers wait, or they could outrun sealing until the disk is full."""
 MAX_RECENT_SEGMENTS: Final = 10_000
 CONCURRENT_SEALS: Final = 2
 EARLY_SEAL_BYTES: Final = 4 << 20
@@ -55,13 +55,10 @@ class Sealer:
         """The partition, end offset and size of cached sealed segments, oldest first."""
         self._recent_bytes = 0
         self._is_failing = False
-        self._is_urgent = False
-        """Whether the backlog was too large, at its last check, for sealing to give way to commits."""
 
     def check_backlog(self, partitions: Collection[LedPartition]) -> bool:
         """Return whether producers must wait. In an outage they need not: their failing uploads are discarded."""
         backlog_bytes = sum(rolled.segment.size_bytes for partition in partitions for rolled in partition.rolled)
-        self._is_urgent = backlog_bytes > MAX_BACKLOG_BYTES // 2
         return backlog_bytes > MAX_BACKLOG_BYTES and not self._is_failing
 
     async def seal(self, partitions: Collection[LedPartition]) -> None:
@@ -70,15 +67,13 @@ class Sealer:
         async def seal_committed(partition: LedPartition) -> None:
             for end_offset in [rolled.segment.next_offset for rolled in partition.rolled]:
                 if end_offset <= partition.log.high_watermark:
-                    async with self._writer.giving_way(unless=lambda: self._is_urgent):
-                        await self.seal_up_to(partition, end_offset)
+                    await self.seal_up_to(partition, end_offset)
 
         self._roll(partitions)
         if waiting := [partition for partition in partitions if partition.rolled]:
             # Deleted segments come first. They need no space in a full database, where the others fail.
             waiting.sort(key=lambda one: one.rolled[0].segment.next_offset > one.log.log_start_offset)
-            concurrency = 1 if self._store.is_in_database and not self._is_urgent else CONCURRENT_SEALS
-            await for_each(waiting, seal_committed, concurrency)
+            await for_each(waiting, seal_committed, CONCURRENT_SEALS)
 
     def should_seal_directly(self, partition: LedPartition, size_bytes: int, *, is_busy: bool) -> bool:
         """Return whether to commit so many new bytes by sealing them. That seals the rest of the tail too."""
@@ -124,11 +119,11 @@ class Sealer:
             while excess_bytes > 0:
                 excess_bytes -= by_size[-1].active.size_bytes
                 by_size.pop().roll()
-        # One at a time, so that this causes no backlog. A direct seal in progress is not committed, and does not count.
-        if not any(one.rolled and one.rolled[0].segment.next_offset <= one.log.high_watermark for one in partitions):
-            large = (one for one in partitions if one.log.active.size_bytes >= EARLY_SEAL_BYTES and not one.rolled)
-            if logs := [partition.log for partition in large if self._may_roll_early(partition)]:
-                max(logs, key=lambda log: log.active.size_bytes).roll()
+        # All at once, because a WAL row has runs of many partitions, and can be deleted only when all are sealed.
+        for partition in partitions:
+            is_large = partition.log.active.size_bytes >= EARLY_SEAL_BYTES
+            if is_large and not partition.rolled and self._may_roll_early(partition):
+                partition.log.roll()
 
     async def _seal_oldest(self, partition: LedPartition) -> None:
         segment, checkpoint, modified_ms = partition.rolled[0]

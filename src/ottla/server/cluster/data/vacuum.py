@@ -1,8 +1,9 @@
-"""Vacuums the tables of the database store soon after they change, on servers where waiting would be expensive.
+"""Vacuums the tables of the database store soon after they change, because autovacuum comes up to a minute late.
 
-With data checksums, the default since PostgreSQL 18, or with `wal_log_hints`, a vacuum logs a whole copy of each page
-that it is the first to touch after a checkpoint. Autovacuum comes up to a minute late, and so logs most records again
-after their insertion and after their deletion. Before the next checkpoint, the same work logs almost nothing.
+By then a busy broker has deleted gigabytes of WAL rows whose space it could not reuse, so the table has grown by that
+much. And PostgreSQL has written the changed pages to disk, so a late vacuum reads and writes them all again. With data
+checksums, the default since PostgreSQL 18, it also logs a copy of each. Before the next checkpoint, the same work
+costs almost nothing.
 """
 
 from contextlib import suppress
@@ -23,8 +24,6 @@ MAX_TABLE_BYTES: Final = 25 << 30
 MAX_SECONDS: Final = 5
 PAUSE_SECONDS: Final = 60
 """After a timeout, or while vacuuming would gain nothing."""
-
-_LOGS_HINTS: Final = "'on' in (current_setting('data_checksums'), current_setting('wal_log_hints'))"
 
 
 class PromptVacuum:
@@ -53,12 +52,12 @@ class PromptVacuum:
     async def _run_if_due(self, connection: Connection) -> bool:
         """Return whether it is worth trying again soon."""
         try:
-            position, table_bytes, is_useful = await connection.fetchrow(
-                f"select (pg_current_wal_lsn() - '0/0')::bigint, pg_table_size('{self._table}'), {_LOGS_HINTS}"
+            position, table_bytes = await connection.fetchrow(
+                f"select (pg_current_wal_lsn() - '0/0')::bigint, pg_table_size('{self._table}')"
             )
         except UNAVAILABLE_FUNCTION:
             return False
-        if not is_useful or table_bytes > MAX_TABLE_BYTES:
+        if table_bytes > MAX_TABLE_BYTES:
             return False
         if abs(position - self._position) < max(MIN_LOG_BYTES, table_bytes * INDEX_SHARE):
             return True

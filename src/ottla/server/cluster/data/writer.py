@@ -29,7 +29,7 @@ from ottla.server.cluster.store.database_store import has_object
 from ottla.server.cluster.store.interface import StoredObject
 
 PAUSE_FACTOR: Final = 3
-"""Work that gives way to commits pauses this many times as long as it ran."""
+"""Packing gives way to commits: it pauses this many times as long as it ran."""
 
 _FENCE: Final = """with held as (
     select id from lease where id = $1 and not fenced and last_commit(id, seq) = $2::bigint - 1 for no key update)"""
@@ -155,8 +155,8 @@ class LeaseWriter:
         return await self._retry_while_full(commit)
 
     @asynccontextmanager
-    async def giving_way(self, *, unless: Callable[[], bool] = lambda: False) -> AsyncIterator[None]:
-        """Surround a step of background work, and pause afterwards if it competed with commits of records."""
+    async def giving_way(self, *, unless: Callable[[], bool]) -> AsyncIterator[None]:
+        """Surround a step of packing, and pause afterwards if it competed with commits of records."""
         before, started_at = (self.appended_runs, self.direct_bytes), perf_counter()
         yield
         if self._services.store.is_in_database and (self.appended_runs, self.direct_bytes) != before and not unless():
