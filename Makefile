@@ -291,7 +291,8 @@ crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120)
 release-check: ## the installations, the image, a systemd host, the pure build, and the tests that the samples of .ci/run leave out; needs root
 	@.ci/release
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres $(PATRONI) ## all other checks, with new seeds, for MINUTES=60; begins with the step that has not passed for the longest time, or runs STEPS
+FOR_SOAK := $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres $(PATRONI)
+soak: $(if $(filter list,$(STEPS)),,$(FOR_SOAK)) ## all other checks, with new seeds, for MINUTES=60; begins with the step that has not passed for the longest time, or runs STEPS
 	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) MINUTES=$(MINUTES) STEPS="$(STEPS)" .ci/soak
 
 lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existing pins

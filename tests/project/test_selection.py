@@ -72,6 +72,16 @@ def test_the_hosted_jobs_run_all_of_ci_and_each_installs_what_it_needs():
     assert set.intersection(*map(set, jobs)) == {"tools", "dependencies", "build"}
 
 
+def test_the_release_check_installs_the_dependencies_before_two_steps_need_them_at_once():
+    commands = [command.strip() for command in steps_of(".ci/release").values()]
+    assert "make .venv/.dependencies" in commands[: commands.index("make test-host")]
+
+
+def test_listing_the_soaks_steps_builds_nothing():
+    (recipe,) = recipes_of("make soak STEPS=list --always-make")
+    assert recipe.endswith(".ci/soak")
+
+
 def test_ci_refuses_an_unknown_part():
     assert lines_of(".ci/run core clutser 2>&1; echo $?", PRINT_STEPS="1") == [
         "there is no part clutser; the parts are: core cluster interop",

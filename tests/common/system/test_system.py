@@ -20,9 +20,8 @@ from ottla.testing.cluster import broker_in_thread
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
-SERVER_TESTS = sorted(
-    ROOT.glob("tests/server/test_*.py")
-)  # without the folders, which hold most of the project's tests
+SERVER_TESTS = sorted(ROOT.glob("tests/server/test_*.py"))
+"""Without the folders, which hold most of the project's tests."""
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulation runs on Linux")
