@@ -397,6 +397,29 @@ def test_a_renewal_from_other_files_replaces_the_script_unless_it_was_edited(hos
     done = host(RENEW)
     assert (done.code, host.read(CHAIN), host.read(KEY)) == (0, pair.certificate, pair.key)
     assert (f"host certificate --tls-cert {Path.cwd()}/new.pem" in host.read(RENEWAL_SCRIPT)) == (not is_edited)
+    assert ("the next renewal will use other files" in done.err) == is_edited
+
+
+SCRIPT_OF_0_14_0 = """\
+#!/bin/sh -e
+# Gives the broker its renewed certificate, which it loads without a restart.
+if /opt/ottla/bin/ottla host certificate --help >/dev/null 2>&1; then
+  exec /opt/ottla/bin/ottla host certificate --tls-cert {0}/new.pem --tls-key {0}/new.key
+fi
+"""
+
+
+@pytest.mark.parametrize(("folder", "is_outdated"), [("/root/old", True), (None, False), ('"$RENEWED_LINEAGE"', False)])
+def test_a_script_that_stays_gets_a_warning_only_if_it_names_other_files(host, folder, is_outdated):
+    host(INIT)
+    host.put(RENEWAL_SCRIPT, SCRIPT_OF_0_14_0.format(folder or Path.cwd()))
+    issue_renewal()
+    done = host(RENEW)
+    assert (done.code, "move it away and repeat this command" in done.err) == (0, is_outdated)
+
+    host.path(RENEWAL_SCRIPT).unlink()
+    assert "warning" not in host(RENEW).err
+    assert f"--tls-cert {Path.cwd()}/new.pem" in host.read(RENEWAL_SCRIPT)
 
 
 def test_a_restore_names_a_certificate_that_would_fail_the_start(host):

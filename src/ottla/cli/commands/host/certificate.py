@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from ottla.cli.commands.host.alerts import end_alert, raise_alert
 from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_USER, SETTINGS, HostFile, Machine
-from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT, renewal_script
+from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT, renewal_script, renews_from_other_files
 from ottla.cli.common.output import say, warn
 from ottla.client.config.properties import merge_properties
 from ottla.common.config.broker_config import BrokerConfig
@@ -87,6 +87,11 @@ def _replace_copies(machine: Machine, chain: Path, key: Path) -> None:
     scripts = [file for file in renewed.scripts(machine) if not machine.conflicts(file)]
     machine.write([*renewed.copies(may_replace=True), *scripts])
     say(f"the broker has a valid certificate for {name}, and needs no restart")
+    if renews_from_other_files(machine, chain.absolute(), key.absolute()):
+        warn(
+            f"the next renewal will use other files, because {RENEWAL_SCRIPT} names them and was edited or is from an "
+            "early release; correct its paths, or move it away and repeat this command"
+        )
 
 
 def review_certificate(machine: Machine) -> None:

@@ -13,14 +13,21 @@ _HEADER: Final = "#!/bin/sh -e\n# Gives the broker its renewed certificate, whic
 _COMMAND: Final = f"exec {PROGRAM} host certificate --tls-cert {{}} --tls-key {{}}\n"
 _ANY_FILE: Final = r"""(?:[\w@%+=:,./-]|'[^']*'|"'")+"""
 """What `shlex.quote` returns."""
+_ANY_COMMAND: Final = _ANY_FILE.join(map(re.escape, _COMMAND.split("{}")))
 
 
 def renewal_script(machine: Machine, chain: Path, key: Path) -> HostFile:
     """Return the script for the operator's files. It replaces a script that differs only in its paths."""
-    text = _HEADER + _COMMAND.format(shlex.quote(str(chain)), shlex.quote(str(key)))
-    return HostFile(RENEWAL_SCRIPT, text.encode(), 0o755, may_replace=_is_generated(machine.read(RENEWAL_SCRIPT)))
+    text = _HEADER + _command(chain, key)
+    is_generated = re.fullmatch(re.escape(_HEADER) + _ANY_COMMAND, machine.read(RENEWAL_SCRIPT)) is not None
+    return HostFile(RENEWAL_SCRIPT, text.encode(), 0o755, may_replace=is_generated)
 
 
-def _is_generated(text: str) -> bool:
-    command = _ANY_FILE.join(map(re.escape, _COMMAND.split("{}")))
-    return bool(re.fullmatch(re.escape(_HEADER) + command, text))
+def renews_from_other_files(machine: Machine, chain: Path, key: Path) -> bool:
+    """Return whether the stored script names other files. A script with its paths in variables names none."""
+    commands = re.findall(_ANY_COMMAND, machine.read(RENEWAL_SCRIPT))
+    return bool(commands) and _command(chain, key) not in commands
+
+
+def _command(chain: Path, key: Path) -> str:
+    return _COMMAND.format(shlex.quote(str(chain)), shlex.quote(str(key)))
