@@ -14,6 +14,7 @@ from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 
 COMPACT = {"cleanup.policy": "compact"}
+EAGER = COMPACT | {"segment.ms": "1000", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "1000"}
 POLICY = DeadLetters("dead", bad=LookupError)
 
 
@@ -221,16 +222,15 @@ def reject_blocking(broker):
         consumer.process(refuse, on_error=POLICY, until_end=True)
 
 
-def replay_blocking(broker, **options):
+def replay_blocking(broker, cluster=None, **options):
     records = []
-    with sync.Consumer(broker.address, group="g") as consumer:
+    with sync.Consumer(broker.address, group="g", cluster=cluster) as consumer:
         result = consumer.replay(records.append, POLICY, **options)
     return [(record.key, record.value) for record in records], result
 
 
 def test_after_compaction_a_deleted_key_stays_deleted_and_a_failed_deletion_still_runs(ottla_broker):
-    eager = {"segment.ms": "1000", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "1000"}
-    ottla_broker.create_topic("t", configs=COMPACT | eager)
+    ottla_broker.create_topic("t", configs=EAGER)
     for key, value in [("deleted", "1"), ("kept", "1"), ("gone", None)]:
         ottla_broker.produce("t", value, key=key)
     reject_blocking(ottla_broker)
@@ -241,6 +241,25 @@ def test_after_compaction_a_deleted_key_stays_deleted_and_a_failed_deletion_stil
     assert {record.key for record in ottla_broker.records("t")} == {b"kept", b"later"}
     assert replay_blocking(ottla_broker) == ([(b"kept", b"1"), (b"gone", None)], (2, 1))
     assert replay_blocking(ottla_broker, outdated="skip") == ([], (1, 0))
+
+
+@pytest.mark.slow
+def test_a_lasting_transaction_brings_no_deleted_key_back_and_leaves_other_partitions_checked(ottla_broker, caplog):
+    ottla_broker.create_topic("t", partitions=2, configs=EAGER)
+    ottla_broker.produce("t", "1", key="deleted", partition=0)
+    ottla_broker.produce("t", "1", key="kept", partition=1)
+    reject_blocking(ottla_broker)
+    ottla_broker.produce("t", None, key="deleted", partition=0)
+    for _ in range(4):
+        ottla_broker.advance(3600)
+        ottla_broker.produce("t", "1", key="later", partition=0)
+    assert {record.key for record in ottla_broker.records("t")} == {b"kept", b"later"}
+    settings = ProducerSettings(transactional_id="x")
+    with sync.Producer(ottla_broker.address, settings=settings) as producer, producer.transaction():
+        producer.send("t", "2", key="later", partition=0)
+        producer.flush()
+        assert replay_blocking(ottla_broker, ClusterSettings(api_timeout_ms=2000)) == ([(b"kept", b"1")], (1, 1))
+    assert "without knowing" not in caplog.text
 
 
 @with_acls

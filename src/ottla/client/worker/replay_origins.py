@@ -13,7 +13,8 @@ replay reads each such partition once, from its oldest due letter to its end, an
 
 Compaction removes a record only for a later one of its key. That may have been a tombstone, which has since expired, so
 the missing record is then the only sign that the key was deleted. A tombstone also disappears without any later record.
-Its key is then still deleted, so the letter of a tombstone has to run.
+Its key is then still deleted, so the letter of a tombstone has to run. An offset can also lack a record because of
+damage or a transaction's marker, as in a recreated topic. A consumer cannot tell that from compaction.
 
 An unchecked letter runs, since it may be the only copy of its record. An outage is raised, so that it runs nothing.
 """
@@ -84,6 +85,8 @@ class _Findings:
         self.origins: dict[bytes, Origin] = {}
         self.read_offsets = range(0)
         """The offsets of which no committed record can have been missed."""
+        self.failure: KafkaError | None = None
+        """What has kept the read from the partition's end."""
         self._latest_offsets: dict[bytes | None, int] = {}
         self._records: dict[int, tuple[bytes | None, int] | None] = {}
         """The key and timestamp that were found at each letter's offset."""
@@ -100,20 +103,19 @@ class _Findings:
             if record.offset in self._records:
                 self._records[record.offset] = record.key, record.timestamp
 
-    def judge(self, verdicts: Verdicts, failure: KafkaError | None) -> None:
-        """Apply the table of the module's description. `failure` has ended the read early."""
+    def judge(self, verdicts: Verdicts) -> None:
+        """Apply the table of the module's description."""
         for letter_id, origin in self.origins.items():
             found, place = self._records[origin.offset], f"{origin.partition}@{origin.offset}"
+            is_removed = found is None and origin.offset in self.read_offsets
             if found is not None and (found[0] != origin.key or origin.timestamp_ms not in (None, found[1])):
                 verdicts.unchecked[letter_id] = f"{place} holds another record"
-            elif self._latest_offsets[origin.key] > origin.offset:
+            elif self._latest_offsets[origin.key] > origin.offset or (is_removed and not origin.is_tombstone):
                 verdicts.outdated.add(letter_id)
-            elif failure is not None:
-                verdicts.unchecked[letter_id] = f"{origin.partition.topic} cannot be read: {failure}"
+            elif self.failure is not None:
+                verdicts.unchecked[letter_id] = f"{origin.partition.topic} cannot be read: {self.failure}"
             elif origin.offset not in self.read_offsets:
                 verdicts.unchecked[letter_id] = f"{place} is outside the log"
-            elif found is None and not origin.is_tombstone:
-                verdicts.outdated.add(letter_id)
 
 
 async def check_origins(cluster: Cluster, consumer: ReadingConsumer, origins: Mapping[bytes, Origin]) -> Verdicts:
@@ -132,14 +134,14 @@ async def check_origins(cluster: Cluster, consumer: ReadingConsumer, origins: Ma
     verdicts.unread_topics = topics - findings.keys()
 
     for topic, of_topic in findings.items():  # one at a time, so that a forbidden topic hides nothing of the others
-        failure = None
         try:
             await _read(cluster, consumer, topic, of_topic)
         except KafkaError as error:
             _raise_if_outage(error)
-            failure = error
+            for of_partition in of_topic.values():
+                of_partition.failure = error
         for of_partition in of_topic.values():
-            of_partition.judge(verdicts, failure)
+            of_partition.judge(verdicts)
     return verdicts
 
 
@@ -156,8 +158,13 @@ async def _read(
     for partition in partitions:
         oldest = min(origin.offset for origin in findings[partition].origins.values())
         consumer.seek(partition, min(max(oldest, starts[partition]), ends[partition]))
-    async for batch in consumer.batches(join_batches=True, until_end=True):
-        findings[batch.partition].read(batch)
+    try:
+        async for batch in consumer.batches(join_batches=True, until_end=True):
+            findings[batch.partition].read(batch)
+    except BlockedByTransaction as error:  # all that the transactions do not hide has been read, and still counts
+        for partition in partitions:
+            if await consumer.position(partition) < ends[partition]:
+                findings[partition].failure = error
     # Retention may have deleted records during the read. They must not look as if compaction had removed them.
     starts = await consumer.beginning_offsets(partitions)
     for partition in partitions:
@@ -165,7 +172,6 @@ async def _read(
 
 
 def _raise_if_outage(error: KafkaError) -> None:
-    """Raise an error that the next replay may not meet. A deleted topic or an abandoned transaction may stay."""
-    is_lasting = isinstance(error, UnknownTopicOrPartition | BlockedByTransaction)
-    if isinstance(error, ClientClosed) or (is_outage(error) and not is_lasting):
+    """Raise an error that the next replay may not meet. A deleted topic may stay deleted."""
+    if isinstance(error, ClientClosed) or (is_outage(error) and not isinstance(error, UnknownTopicOrPartition)):
         raise error
