@@ -10,7 +10,7 @@ from ottla.client.admin import ConfigResource, ResourceType
 from ottla.client.share.applied_settings import PATIENCE_SECONDS
 from ottla.client.share.group_setup import SAFE_SETTINGS
 from ottla.common.protocol.apis import ApiKey
-from ottla.errors import ClusterAuthorizationFailed
+from ottla.errors import ClusterAuthorizationFailed, LeaderNotAvailable, UnknownServerError
 from tests.client.worker.queues import with_acls
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
@@ -100,6 +100,27 @@ async def test_a_queue_with_positions_waits_only_for_a_new_partition_and_acknowl
         assert not poll.done()
         kafka.epoch += 1
         assert (await poll).topic == "u"
+    assert not script.warnings
+
+
+@pytest.mark.parametrize("error", [LeaderNotAvailable, UnknownServerError])
+@staged
+async def test_a_queue_that_cannot_look_up_one_position_waits_and_then_fetches(script, error):
+    await script.fill("t", 1)
+    await script.fill("u", 1)
+    await prepare_group(settings=True, positions=["t", "u"])
+    kafka = Kafka(script)
+
+    def fail_one_partition(response):
+        (topic,) = [one for one in response.groups[0].topics if one.topic_name == "u"]
+        topic.partitions[0].error_code = error.code
+
+    script.stage.network.edits[ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS] = fail_one_partition
+    async with ShareConsumer(PLAIN_ADDRESS, group="g") as queue:
+        await queue.subscribe("t")
+        assert await queue.next_record(20_000) is None
+        kafka.epoch += 1
+        assert (await queue.next_record(500)).topic == "t"
     assert not script.warnings
 
 

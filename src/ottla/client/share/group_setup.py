@@ -50,6 +50,8 @@ DEFAULT_LIMIT: Final = 5
 
 SETUP_SECONDS: Final = 10.0
 """The limit for each step. A session renews no locks meanwhile, and by default they last 30 seconds."""
+POSITIONS_SECONDS: Final = 1.0
+"""The limit for a lookup that can only save a short wait."""
 OPEN_TRANSACTION_MS: Final = 8000
 PROPAGATION_SECONDS: Final = 0.05
 PEEK_BYTES: Final = 1 << 20
@@ -118,7 +120,11 @@ class GroupSetup:
             return False
         if self._has_lacked_settings and not missing:
             return True
-        positions = await self._read_positions()
+        try:
+            async with asyncio.timeout(POSITIONS_SECONDS):
+                positions = await self._read_positions()
+        except KafkaError, TimeoutError:  # one unavailable partition fails the lookup, and must not stop the others
+            return True
         return any(partition not in positions for partition in partitions)
 
     async def _read_positions(self) -> dict[TopicPartition, int]:
