@@ -39,7 +39,7 @@ WITH_CLIENTS := (jvm or go or node or programs)
 # These use the dependencies, and need neither uvloop nor a tool that would limit their versions.
 # Each library on which durability or a login depends fails for real in one of them; see docs/design/build.md.
 DEPENDENCY_TESTS := common/records common/security common/schemas toolkit/tables common/system/test_linux.py common/test_regexes.py \
-	test_lazy_imports.py \
+	test_lazy_imports.py client/producer/test_traced_sends.py client/worker/test_spans.py \
 	server/broker/runtime/test_async_fsync.py server/test_failing_device.py server/metrics/test_metrics.py server/metrics/test_limits.py \
 	cli/commands/test_commands.py client/registry/test_transport.py server/registry/test_access.py \
 	$(patsubst %,server/cluster/test_%.py,folder services transfers) \
