@@ -64,6 +64,31 @@ def test_values_that_were_read_before_ctrl_c_are_delivered_and_not_overtaken(ott
     assert list(map(int, values(ottla_broker))) == list(range(next(numbers)))
 
 
+def test_an_interrupted_send_is_not_stored_after_the_next_record(ottla_broker, monkeypatch):
+    ottla_broker.create_topic("t")
+    is_started, may_continue, start = threading.Event(), threading.Event(), loop_thread._Call.start
+
+    def start_and_pause(call, loop):
+        start(call, loop)  # the call's first step now precedes its cancellation
+        is_started.set()
+        may_continue.wait(30)
+
+    def interrupt(_):
+        is_started.wait(30)
+        raise KeyboardInterrupt
+
+    with opened(ottla_broker) as producer:
+        producer.send("t", b"first")
+        with monkeypatch.context() as patch:
+            patch.setattr(loop_thread._Call, "start", start_and_pause)
+            patch.setattr(loop_thread._Call, "wait", interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                producer.send("t", b"interrupted")
+        producer.enqueue("t", b"last")
+        may_continue.set()
+    assert values(ottla_broker)[-1] == b"last"
+
+
 def test_a_failure_after_ctrl_c_is_counted_and_raised_by_flush(ottla_broker, ctrl_c):
     with opened(ottla_broker) as producer:
         ctrl_c()
@@ -137,6 +162,19 @@ def test_a_bulk_load_for_a_missing_topic_delays_no_other_topic(ottla_broker):
         assert producer.send_many("t", [b"prompt"]) == 1
         ottla_broker.create_topic("later")
         assert load.result() == 100
+
+
+def test_a_failure_that_send_many_has_raised_is_neither_raised_nor_logged_by_the_close(ottla_broker, caplog):
+    with opened(ottla_broker, max_request_size=1000) as producer:
+
+        def source():
+            yield from (bytes(2000), b"dropped", b"dropped")
+            ottla_broker.create_topic("t")
+
+        with pytest.raises(MessageTooLarge):
+            producer.send_many("t", source())
+        caplog.clear()
+    assert (producer.failed_count, caplog.messages) == (3, [])
 
 
 def test_nothing_follows_a_value_that_found_the_buffer_full(ottla_broker):

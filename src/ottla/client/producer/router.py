@@ -6,6 +6,7 @@ If a topic is recreated with fewer partitions, the records for the missing parti
 retries them until the delivery timeout.
 """
 
+import asyncio
 import operator
 import random
 import time
@@ -49,6 +50,7 @@ class OutgoingRecord:
         "_batch",
         "_index",
         "headers",
+        "is_withdrawn",
         "key",
         "owner",
         "partition",
@@ -83,6 +85,9 @@ class OutgoingRecord:
         """The `send_many` that has read it, if any."""
         self.waiting_since = 0.0
         """The loop time at which it joined a backlog of the blocking producer."""
+        self.is_withdrawn = False
+        """Set when a blocking `send` ends. After Ctrl-C, the thread's next record may reach a batch before the loop has
+        cancelled the call, and this record must not follow it."""
         self._batch: ProducerBatch | None = None
         self._index = 0
 
@@ -265,6 +270,8 @@ class RecordRouter:
 
     def append(self, record: OutgoingRecord) -> ProducerBatch | None:
         """Like `place`, but return the batch that now ends with the record. The caller closes the old batches first."""
+        if record.is_withdrawn:
+            raise asyncio.CancelledError
         queues = self.queues_of(record.topic)
         return None if queues is None else self.append_to(queues, record)
 

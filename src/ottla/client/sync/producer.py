@@ -163,7 +163,10 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         with self._target._send_span(topic):
             record = self._record(topic, value, key, partition, headers, timestamp_ms)
             self._choose_partition(record)
-            return self._loop.run(self._target.send_in_order(record))
+            try:
+                return self._loop.run(self._target.send_in_order(record))
+            finally:
+                record.is_withdrawn = True
 
     send_and_wait = send
     """The same as `send`."""
