@@ -2,12 +2,13 @@
 
 import asyncio
 import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from ottla.client import ClusterSettings, Producer, ProducerSettings, sync
-from ottla.client.errors import BufferFull
+from ottla.client.errors import BufferFull, ClientClosed
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 from tests.support.polling import wait_until
@@ -26,6 +27,38 @@ async def test_a_large_record_gets_space_beside_a_bulk_load(script):
         await asyncio.sleep(1)
         assert (await producer.send("t", LARGE)).offset < 100
         assert await load == 600
+
+
+@staged
+async def test_free_space_wakes_only_the_records_that_may_fit(script):
+    tries = Counter()
+
+    class Counting(Producer):
+        def _check_placeable(self, record):
+            tries[record] += 1
+            super()._check_placeable(record)
+
+    await script.fill("t", 0)
+    async with Counting(PLAIN_ADDRESS, settings=SETTINGS, clock=script.loop) as producer:
+        await producer.send("t", b"first")
+        stored = await asyncio.gather(*(producer.send("t", bytes(900)) for _ in range(200)))
+    assert [each.offset for each in stored] == list(range(1, 201))
+    assert max(tries.values()) <= 5
+
+
+@staged
+async def test_a_close_refuses_the_whole_line_at_once(script):
+    await script.fill("t", 0)
+    async with Producer(PLAIN_ADDRESS, settings=SETTINGS, clock=script.loop) as producer:
+        await producer.send("t", b"first")
+        await script.world.machine.stop()
+        await producer.enqueue("t", LARGE)
+        line = asyncio.gather(*(producer.enqueue("t", LARGE) for _ in range(5)), return_exceptions=True)
+        await asyncio.sleep(1)
+        close = asyncio.create_task(producer.close())
+        assert {type(error) for error in await asyncio.wait_for(line, 0.1)} == {ClientClosed}
+        assert await script.world.machine.start() is None
+        await close
 
 
 @pytest.mark.parametrize("end", ["cancelled", "timed out"])

@@ -9,7 +9,7 @@ A record must leave the line before it waits for anything but memory, because it
 """
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -57,8 +57,11 @@ class Accumulator:
         self._lingering: deque[tuple[float, ProducerBatch]] = deque()
         self._linger_timer: asyncio.TimerHandle | asyncio.Handle | None = None
         self._memory_released = asyncio.Event()
-        self._line: dict[object, None] = {}
-        """The records that wait for memory, oldest first."""
+        self._line: OrderedDict[object, tuple[int, asyncio.Event]] = OrderedDict()
+        """The records that wait for memory, oldest first, each with its size and the event that wakes it.
+
+        A plain dict would search for its first entry past all those that have left.
+        """
         self._unsettled: dict[ProducerBatch, None] = {}
         self._refusal: KafkaError | None = None
         self._check_age_at = 0.0
@@ -102,6 +105,7 @@ class Accumulator:
         """Make all further appends raise `error`, including those blocked on memory."""
         self._refusal = error
         self._memory_released.set()
+        self._wake_line()
 
     def append(
         self,
@@ -191,19 +195,30 @@ class Accumulator:
                 batch.queue.close_open()
                 self.mark_due(batch.queue)
 
-    def join_line(self, record: object) -> None:
-        """Give a record the last place in the line, unless it has a place."""
-        self._line[record] = None
+    def wait_in_line(self, record: object, size_bytes: int) -> Awaitable[object]:
+        """Wait until a record may fit. It gets the last place in the line, unless it has a place."""
+        may_fit = asyncio.Event()
+        self._line[record] = size_bytes, may_fit
+        return may_fit.wait()
 
     def leave_line(self, record: object) -> None:
         """Take a record out of the line, if it is there."""
-        if record in self._line:
-            if next(iter(self._line)) is record:
-                self.wake_waiters()  # the next record may fit already
-            del self._line[record]
+        if self._line.pop(record, None) is not None:
+            self._wake_line()
+
+    def _wake_line(self) -> None:
+        """Wake the first record of the line, and as many behind it as may fit. Thousands of tasks may be waiting."""
+        free_bytes = self._free_bytes
+        for size_bytes, may_fit in self._line.values():
+            if may_fit.is_set():
+                break  # that record calls this again when it leaves
+            may_fit.set()
+            free_bytes -= size_bytes
+            if free_bytes <= 0:
+                break
 
     def wait_for_memory(self) -> Awaitable[object]:
-        """Wait until a batch releases its memory.
+        """Wait until a batch releases its memory, without a place in the line.
 
         This is no coroutine function, because cancelling a compiled one emits a `DeprecationWarning`.
         """
@@ -269,6 +284,7 @@ class Accumulator:
         batch.wake_waiters()
         batch.release_records()  # the application may keep a `Delivery` for long
         self._memory_released.set()
+        self._wake_line()
 
     def reject(self, topic: str, count: int, error: KafkaError) -> ProducerBatch:
         """Return a failed batch that stands for records that were accepted but never reached a partition."""

@@ -34,7 +34,7 @@ from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.network.wait_notice import WaitNotice
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
-from ottla.client.producer.batching import ProducerBatch
+from ottla.client.producer.batching import ProducerBatch, max_record_bytes
 from ottla.client.producer.closing import Closing, giving_way_to
 from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.failures import Failures, first_unreported
@@ -761,9 +761,9 @@ class Producer(Generic[SentKeyT, SentValueT]):
                 delivery = self._router.place(record)
                 if delivery is not None or not self._router.is_routable(record):
                     return delivery
-                self._accumulator.join_line(record)
+                size_bytes = max_record_bytes(record.key, record.value, record.headers)
                 async with asyncio.timeout_at(deadline):
-                    await self._accumulator.wait_for_memory()
+                    await self._accumulator.wait_in_line(record, size_bytes)
         finally:
             self._accumulator.leave_line(record)
 
