@@ -82,8 +82,12 @@ class BlockingDelivery:
                 call `enqueue`.
         """
         check_callback("callback", callback)
-        call = partial(copy_context().run, callback, self)  # or it could see the current span of another thread
-        self._producer._target.when_placed(self._record, lambda it: it.add_done_callback(lambda _: call()))
+        context = copy_context()  # or the callback could see the current span of another thread
+
+        def call(_: object) -> None:
+            context.run(callback, self)
+
+        self._producer._target.when_placed(self._record, lambda it: it.add_done_callback(call))
 
 
 @checked_arguments
