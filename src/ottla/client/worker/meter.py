@@ -4,7 +4,7 @@ import threading
 from bisect import bisect_left
 from typing import Final
 
-BUCKET_SECONDS: Final = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0)
+BUCKET_SECONDS: Final = [0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0]
 """The upper bounds of the histogram. One further bucket has the longer calls."""
 _SHORTEST: Final = BUCKET_SECONDS[0]
 
