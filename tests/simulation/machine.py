@@ -10,7 +10,7 @@ from ottla.testing.faults.filesystem import PowerCut
 from tests.simulation.disk import Disk
 from tests.simulation.loop import PROCESS
 from tests.simulation.lost_files import check_inventories
-from tests.simulation.verdicts import compare_verdicts, metadata_holes, saved_files, verify
+from tests.simulation.verdicts import compare_verdicts, saved_files, verify
 
 
 class Process:
@@ -73,13 +73,12 @@ class Machine:
         self._world.device.has_failed_sync = False
         self.starts += 1
         verdict, saved = verify(self._world, self.disk), saved_files(self.disk)
-        holes = metadata_holes(self._world, self.disk, verdict)
         try:
             await self.start_unchecked()
         except (StartError, PowerCut) as error:
             self.kill()
             return error
-        compare_verdicts(verdict, self.logs, self.disk, saved, holes, has_lost_files=self.has_lost_files)
+        compare_verdicts(verdict, self.logs, self.disk, saved, has_lost_files=self.has_lost_files)
         return None
 
     async def start_unchecked(self):

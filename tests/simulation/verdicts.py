@@ -6,7 +6,6 @@ from ottla.common.health.health import ProblemKind
 from ottla.model import METADATA_PARTITION
 from ottla.server.broker.metadata.lost_ids import EPOCH_MARGIN
 from ottla.server.engines.storage_tools import take_survey
-from ottla.server.storage.kraft.segments import MetadataSegments
 from ottla.server.storage.tools.verify import Kind, Verdict, Verifier
 from ottla.testing.memory import MemoryFileSystem
 from tests.simulation.model import require
@@ -29,23 +28,8 @@ def verify(world, disk):
     return Verifier(take_survey(copy, paths)).verify_all() if paths else Verdict()
 
 
-def metadata_holes(world, disk, verdict):
-    """Return the metadata log's path in a set, if `verify` has reported it and intact batches follow a hole in it.
-
-    Such a hole is a finding in any log. The start sets the later batches of other logs aside. In the metadata log it
-    only truncates them, because the recovery point proves that they were not acknowledged.
-    """
-    holes = set()
-    for path in {one.path for one in verdict.findings if one.path.endswith(f"/{METADATA_PARTITION}")}:
-        if (copy := DiskCopy(world.loop, disk)).is_directory(path):
-            corruption = MetadataSegments(copy, path).find_valid_prefix(0).corruption
-            if corruption is not None and corruption.is_inside:
-                holes.add(path)
-    return holes
-
-
-def compare_verdicts(verdict, logs, disk, saved_before, holes, *, has_lost_files):
-    """Call this after a start. `saved_before` and `holes` are the `saved_files` and `metadata_holes` before it."""
+def compare_verdicts(verdict, logs, disk, saved_before, *, has_lost_files):
+    """Call this after a start. `saved_before` are the files with removed bytes that were there before it."""
     problems = [one for one in logs.health.problems() if one.kind in _LOSSES]
     # Verify cannot tell a kill from a snapshot of the volume, so it excuses zeros at the end, and the start does not.
     is_excused = verdict.has(Kind.TORN_TAIL) and all(one.kind is ProblemKind.CORRUPTION for one in problems)
@@ -61,7 +45,7 @@ def compare_verdicts(verdict, logs, disk, saved_before, holes, *, has_lost_files
     for finding in () if problems or is_outdated else verdict.findings:
         places = {finding.path, dirname(finding.path)}
         may_follow = places & unopened and (finding.loses_bytes or has_lost_files)  # once that log is opened
-        require(places & (set_aside | holes) or may_follow, "false alarm of verify", finding)
+        require(places & set_aside or may_follow, "false alarm of verify", finding)
 
 
 def saved_files(disk):
