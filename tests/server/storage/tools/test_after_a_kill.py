@@ -9,10 +9,12 @@ from confluent_kafka import Producer
 
 from ottla.cli.registry import cli
 from ottla.client import sync
+from ottla.client.admin import NewTopic
 from ottla.common.records.batch import split_batches
 from ottla.server.storage.backup.manifest import read_manifest, write_manifest
 from ottla.server.storage.fs.files import LocalFileSystem
 from tests.support.batches import batch
+from tests.support.polling import wait_until
 from tests.support.process import command, refused, started
 
 SEGMENT = f"t-0/{0:020}"
@@ -72,6 +74,27 @@ def test_a_write_that_was_under_way_is_only_a_remark(data, log, tail):
     append(segment, tail(next_batch(segment)))
     status, output = run("verify", data)
     assert (status, "remark:" in output, "lost" in output) == (0, True, False), output
+
+
+@pytest.mark.slow
+def test_a_torn_metadata_log_loses_nothing_if_a_snapshot_has_its_end(tmp_path):
+    """A power cut can leave that after a failed flush. The start then removes the whole log, and uses the snapshot."""
+    log = tmp_path / "__cluster_metadata-0"
+    segment = log / f"{0:020}.log"
+
+    def last_batch():
+        return list(split_batches(segment.read_bytes()))[-1]
+
+    with started(tmp_path, "metadata.log.max.record.bytes.between.snapshots=1") as broker:
+        with sync.Admin(broker.address) as admin:
+            admin.create_topics([NewTopic("t")])
+        wait_until(lambda: list(log.glob(f"{last_batch().next_offset:020}-*.checkpoint")), "a snapshot of the end")
+    size_bytes = last_batch().size_in_bytes
+    segment.write_bytes(segment.read_bytes()[:-size_bytes] + bytes(size_bytes))
+    status, output = run("verify", tmp_path)
+    assert (status, "remark:" in output, "lost" in output) == (0, True, False), output
+    with started(tmp_path) as broker, sync.Admin(broker.address) as admin:
+        assert [topic.name for topic in admin.list_topics()] == ["t"]
 
 
 def test_a_hole_before_an_intact_batch_is_a_finding(data):

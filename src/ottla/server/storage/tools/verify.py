@@ -226,8 +226,9 @@ class Verifier:
         is_complete = found.tail_start is not None and found.tail_start.is_complete_batch
         may_be_acknowledged = is_complete and not read_durable_offset(before, path, was_clean=not has_crashed)
         may_be_torn = has_crashed and not self.is_online_backup and not may_be_acknowledged
-        if may_be_torn and not _loses_batches(after, found):
-            verdict.note(Kind.DAMAGE, *plan_metadata_repair(after, path).findings())
+        opened = plan_metadata_repair(after, path) if may_be_torn else None
+        if opened is not None and not _loses_metadata(after, found, opened.snapshot_offset):
+            verdict.note(Kind.DAMAGE, *opened.findings())
             for one in found.tail:
                 verdict.note_torn_tail(one)
         else:
@@ -285,6 +286,12 @@ def _judge_trim(verdict: Verdict, files: FileSystem, log: StoredLog, epochs: Epo
 def _loses_batches(opened: FileSystem, found: PartitionFiles) -> bool:
     """True if opening the log removes its last intact batch."""
     return found.last_batch is not None and _size_of(opened, found.last_batch.path) < found.last_batch.end
+
+
+def _loses_metadata(opened: FileSystem, found: PartitionFiles, snapshot_offset: int) -> bool:
+    """A start removes a log that ends below its snapshot. That loses nothing: the snapshot has those batches."""
+    is_in_snapshot = found.tail_start is not None and found.tail_start.first_offset <= snapshot_offset
+    return _loses_batches(opened, found) and not is_in_snapshot
 
 
 def _judge_derived(found: PartitionFiles, before: FileSystem, after: FileSystem) -> Verdict:
