@@ -65,6 +65,17 @@ IMPLIED = {
     "server.storage.partitions.moves.CHUNK_BYTES": ("server.storage.partitions.moves.MIN_CHUNK_BYTES", 1),
 }
 """What changes together with a threshold: its lower bound, or other work that is then done in steps too."""
+IMPORTERS = {
+    "server.broker.runtime.shards.RECORDS_PER_STEP": (
+        "server.broker.groups.offset_commits",
+        "server.broker.groups.shard",
+        "server.broker.transactions.coordinator",
+        "server.broker.transactions.shard",
+    ),
+    "server.broker.share.log_reader.MAX_CHUNK_BYTES": ("server.broker.share.dead_letters",),
+    "server.storage.jafka.segment.READ_BYTES": ("server.storage.jafka.scan", "server.storage.tools.repair_jafka"),
+}
+"""The modules that import a threshold by its name, and so have a copy of it."""
 
 
 def shrink_thresholds(random):
@@ -72,4 +83,9 @@ def shrink_thresholds(random):
     share = random.choice((0, 0.3, 0.6, 0.6))
     chosen = {name: random.choice(values) for name, values in THRESHOLDS.items() if random.random() < share}
     chosen |= dict(bound for name, bound in IMPLIED.items() if name in chosen)
-    return {f"ottla.{name}": value for name, value in chosen.items()}
+    copies = {
+        f"{module}.{name.rpartition('.')[2]}": value
+        for name, value in chosen.items()
+        for module in IMPORTERS.get(name, ())
+    }
+    return {f"ottla.{name}": value for name, value in (copies | chosen).items()}

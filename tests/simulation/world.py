@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import hashlib
+import importlib
 import logging
 from contextlib import ExitStack
 from random import Random
@@ -94,6 +95,8 @@ class World:
                 "ottla.server.storage.loader.MANY_LOGS": 1,
                 "ottla.server.storage.journal.replay._MANY_SEGMENTS": 1,
             }
+        for target in replacements:  # a module that is imported later could copy a replacement, and keep it for good
+            importlib.import_module(target.rpartition(".")[0])
         with ExitStack() as stack:
             for target, replacement in replacements.items():
                 stack.enter_context(patch(target, replacement))
