@@ -105,6 +105,7 @@ def test_a_field_stays_as_it_is_stored(ask, warned, text, expected):
         ("select list_sort([id])[1] from t order by 1", "7 42 100"),
         ("select unnest([id, qty]) x from u order by x", "7 8 9 100"),
         ("select list_max([id, qty]) from u", "100 9"),
+        ("select list_max([id, '20']) from t", "20 42 100"),
         ("select list_sum([id, qty]) from u", "107 17"),
         ("select [id, amount][1] from t", "7.00 42.00 100.00"),
         ("select [amount, mixed][2] from t", "2.20 null 10.00"),

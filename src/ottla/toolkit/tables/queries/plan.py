@@ -132,8 +132,8 @@ class Plan:
 
     def _read_meeting(self, values: Sequence[Node], *, is_list: bool) -> None:
         casts = list(filter(self.is_implicit_cast, values))
-        if any(_is_text(self._uncast(one)) for one in values):
-            for cast in casts:  # beside text such as `'total'`, a field becomes text whatever its type
+        if not is_list and any(_is_text(self._uncast(one)) for one in values):
+            for cast in casts:  # in a union with text such as `'total'`, a field becomes text whatever its type
                 cast["is_meant"] = True
         else:
             self.unions.append(({mark for cast in casts for mark in _marks_of(self._uncast(cast))}, is_list))
