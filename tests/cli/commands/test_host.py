@@ -388,23 +388,10 @@ def test_a_rollback_does_not_assume_that_missing_metadata_has_no_settings(host):
     assert find_dynamic_settings([str(host.path(SETTINGS)), "--state-dir", str(host.path("/var/lib/ottla"))]) is None
 
 
-SCRIPT_OF_0_14_0 = """\
-#!/bin/sh -e
-# Gives the broker its renewed certificate, which it loads without a restart.
-if /opt/ottla/bin/ottla host certificate --help >/dev/null 2>&1; then
-  exec /opt/ottla/bin/ottla host certificate --tls-cert '/root/ann'"'"'s/chain.pem' --tls-key /root/key.pem
-fi
-# After a rollback to a release without that command:
-echo "ottla: warning: the installed release cannot check the certificate, so it is copied unchecked" >&2
-install -m 640 -g ottla /root/key.pem /etc/ottla/privkey.pem
-"""
-
-
-@pytest.mark.parametrize("stored", [None, SCRIPT_OF_0_14_0], ids=["current", "0.14.0"])
 @pytest.mark.parametrize("is_edited", [False, True])
-def test_a_renewal_from_other_files_replaces_the_script_unless_it_was_edited(host, stored, is_edited):
+def test_a_renewal_from_other_files_replaces_the_script_unless_it_was_edited(host, is_edited):
     host(INIT)
-    script = stored or host.read(RENEWAL_SCRIPT)
+    script = host.read(RENEWAL_SCRIPT)
     host.put(RENEWAL_SCRIPT, script.replace("exec ", "systemctl reload nginx\nexec ") if is_edited else script)
     pair = issue_renewal()
     done = host(RENEW)
@@ -413,12 +400,19 @@ def test_a_renewal_from_other_files_replaces_the_script_unless_it_was_edited(hos
     assert ("the next renewal will use other files" in done.err) == is_edited
 
 
+SCRIPT_OF_0_14_0 = """\
+#!/bin/sh -e
+# Gives the broker its renewed certificate, which it loads without a restart.
+if /opt/ottla/bin/ottla host certificate --help >/dev/null 2>&1; then
+  exec /opt/ottla/bin/ottla host certificate --tls-cert {0}/new.pem --tls-key {0}/new.key
+fi
+"""
+
+
 @pytest.mark.parametrize(("folder", "is_outdated"), [("/root/old", True), (None, False), ('"$RENEWED_LINEAGE"', False)])
-def test_an_edited_script_gets_a_warning_only_if_it_names_other_files(host, folder, is_outdated):
+def test_a_script_that_stays_gets_a_warning_only_if_it_names_other_files(host, folder, is_outdated):
     host(INIT)
-    folder = folder or Path.cwd()
-    command = f"/opt/ottla/bin/ottla host certificate --tls-cert {folder}/new.pem --tls-key {folder}/new.key"
-    host.put(RENEWAL_SCRIPT, f"#!/bin/sh -e\nsystemctl reload nginx\nexec {command}\n")
+    host.put(RENEWAL_SCRIPT, SCRIPT_OF_0_14_0.format(folder or Path.cwd()))
     issue_renewal()
     done = host(RENEW)
     assert (done.code, "move it away and repeat this command" in done.err) == (0, is_outdated)

@@ -89,8 +89,8 @@ def _replace_copies(machine: Machine, chain: Path, key: Path) -> None:
     say(f"the broker has a valid certificate for {name}, and needs no restart")
     if renews_from_other_files(machine, chain.absolute(), key.absolute()):
         warn(
-            f"the next renewal will use other files, because {RENEWAL_SCRIPT} names them and was edited; "
-            "correct its paths, or move it away and repeat this command"
+            f"the next renewal will use other files, because {RENEWAL_SCRIPT} names them and was edited or is from an "
+            "early release; correct its paths, or move it away and repeat this command"
         )
 
 

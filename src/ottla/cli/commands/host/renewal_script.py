@@ -19,19 +19,14 @@ _ANY_COMMAND: Final = _ANY_FILE.join(map(re.escape, _COMMAND.split("{}")))
 def renewal_script(machine: Machine, chain: Path, key: Path) -> HostFile:
     """Return the script for the operator's files. It replaces a script that differs only in its paths."""
     text = _HEADER + _command(chain, key)
-    return HostFile(RENEWAL_SCRIPT, text.encode(), 0o755, may_replace=_is_generated(machine.read(RENEWAL_SCRIPT)))
+    is_generated = re.fullmatch(re.escape(_HEADER) + _ANY_COMMAND, machine.read(RENEWAL_SCRIPT)) is not None
+    return HostFile(RENEWAL_SCRIPT, text.encode(), 0o755, may_replace=is_generated)
 
 
 def renews_from_other_files(machine: Machine, chain: Path, key: Path) -> bool:
     """Return whether the stored script names other files. A script with its paths in variables names none."""
     commands = re.findall(_ANY_COMMAND, machine.read(RENEWAL_SCRIPT))
     return bool(commands) and _command(chain, key) not in commands
-
-
-def _is_generated(text: str) -> bool:
-    # The stored scripts of 0.11.0 to 0.14.0 have the command in a condition. It always runs, so the rest never does.
-    in_condition = rf"if {PROGRAM} host certificate --help \S+ \S+ then\n  {_ANY_COMMAND}fi\n(?s:.*)"
-    return bool(re.fullmatch(f"{re.escape(_HEADER)}(?:{_ANY_COMMAND}|{in_condition})", text))
 
 
 def _command(chain: Path, key: Path) -> str:
