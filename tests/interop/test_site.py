@@ -111,7 +111,7 @@ def test_the_search_finds_guides_for_everyday_words(page):
 def test_the_search_finds_the_section_that_defines_a_name(page):
     locations = {
         "retention.ms": "reference/settings/#retentionms",
-        "auto_offset_reset": "reference/python/ottla.client/#consumer",
+        "auto_offset_reset": "reference/python/ottla.client/#(consumer|fetchsettings)$",  # both define it
         "GroupSettings": "reference/python/ottla.client/#groupsettings",
         "linger.ms": "reference/python/ottla.client/#producersettings",
         "--from": "reference/cli/#ottla-consume",
