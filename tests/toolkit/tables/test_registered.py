@@ -7,7 +7,6 @@ from decimal import Decimal
 
 import pyarrow as pa
 import pytest
-from pydantic import Field, create_model
 
 from ottla.client import sync
 from ottla.client.registry import RegistryClient, RegistrySerializer, RegistrySettings, RegistryUnavailable, Schema
@@ -441,8 +440,9 @@ def test_a_title_need_not_be_the_name_of_a_subject(register, fill, read, title):
 
 @pytest.mark.parametrize("strategy", ["topic", "record", "topic_record"])
 def test_an_old_record_gets_the_empty_list_of_a_models_factory(ottla_broker, read, strategy):
-    old = create_model("Order", id=int)
-    new = create_model("Order", id=int, tags=(list[str], Field(default_factory=list)))
+    pydantic = pytest.importorskip("pydantic", reason="`make test-lowest` and `make test-newest` run without it")
+    old = pydantic.create_model("Order", id=int)
+    new = pydantic.create_model("Order", id=int, tags=(list[str], pydantic.Field(default_factory=list)))
     for model, value in ((old, {"id": 1}), (new, {"id": 2, "tags": ["test"]})):
         serializer = RegistrySerializer(RegistryClient(ottla_broker.registry_url), model, strategy=strategy)
         with sync.Producer(ottla_broker.address, value_serializer=serializer) as producer:
