@@ -101,6 +101,9 @@ class Plan:
         self.error: str = result.get("error_message", "")
         self.refusal = f"Binder Error: {self.error}" if result.get("error_type") == "binder" else ""
         self._ctes = {node["table_index"]: node["children"][0] for node in self.nodes if "ctename" in node}
+        orders = [node for node in self.nodes if _ORDERS.fullmatch(name_of(node))]
+        ordered = [self._uncast(operand) for node in orders for _, operand in _operands_of(node)]
+        self._orders_computed_text = any(_is_text(one) and _constant_text(one) is None for one in ordered)
         for node in self.nodes:
             if node.get("type") in ("LOGICAL_UNION", "LOGICAL_EXCEPT", "LOGICAL_INTERSECT"):
                 for column in zip(*(child.get("expressions", ()) for child in node["children"]), strict=False):
@@ -132,16 +135,17 @@ class Plan:
 
     def _read_meeting(self, values: Sequence[Node], *, is_list: bool) -> None:
         casts = list(filter(self.is_implicit_cast, values))
-        if not is_list and any(_is_text(self._uncast(one)) for one in values):
-            for cast in casts:  # in a union with text such as `'total'`, a field becomes text whatever its type
+        # A list with text has no mark. So it may be what the query orders, as in `list_max([price, '5'])`.
+        may_be_ordered = is_list and self._orders_computed_text
+        if not may_be_ordered and any(_is_text(self._uncast(one)) for one in values):
+            for cast in casts:  # beside text such as `'total'`, a field becomes text whatever its type
                 cast["is_meant"] = True
         else:
             self.unions.append(({mark for cast in casts for mark in _marks_of(self._uncast(cast))}, is_list))
 
     def _read(self, node: Node) -> None:
         name = name_of(node)
-        members = [(key, one) for key, value in node.items() for one in (value if type(value) is list else [value])]
-        operands = [(key, one) for key, one in members if type(one) is dict and "expression_class" in one]
+        operands = _operands_of(node)
         for mark in MARK.findall(_constant_text(node) or ""):  # the result of `typeof`
             self.uses[mark] |= Use.OTHER
         for position, (key, operand) in enumerate(operands):
@@ -238,6 +242,12 @@ def name_of(node: Node) -> str:
     if "qname" in node and not str(kind).startswith(("COMPARE_", "OPERATOR_")):
         return str(node["qname"]["path"][-1])
     return kind if isinstance(kind, str) else ""
+
+
+def _operands_of(node: Node) -> list[tuple[str, Node]]:
+    """Return a node's expressions, each with the key under which the node has it."""
+    members = [(key, one) for key, value in node.items() for one in (value if type(value) is list else [value])]
+    return [(key, one) for key, one in members if type(one) is dict and "expression_class" in one]
 
 
 def _constant_text(node: Node) -> str | None:
