@@ -31,6 +31,11 @@ class Host:
         self.root = root
         self._container = None
         self._cgroups = []
+        self._variables = VARIABLES | {name: os.environ[name] for name in BUILD_VARIABLES if name in os.environ}
+
+    def skip_compiling(self):
+        """Make later installations pure, which saves minutes for each. It is for tests that are not about the build."""
+        self._variables["OTTLA_COMPILE"] = "0"
 
     def run(self, script, directory="/root/ottla"):
         """Run commands as root, and return their standard output. All must succeed."""
@@ -42,7 +47,7 @@ class Host:
         shell = ["bash", "-euo", "pipefail", "-c", f"cd {directory}\n{script}"]
         return subprocess.run(
             [shutil.which("nsenter"), "--all", "--target", self._find_systemd(), *shell],
-            env=VARIABLES | {name: os.environ[name] for name in BUILD_VARIABLES if name in os.environ},
+            env=self._variables,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,

@@ -383,6 +383,7 @@ def test_a_lost_host_is_rebuilt_from_the_repository_alone(production, tmp_path):
         trust_and_resolve_the_names(host)
         host.run("groupadd --system first; groupadd --system second")  # the groups get other numbers
         install_python(host)
+        host.skip_compiling()
         host.run(program)
         assert public_addresses(host) == set()
         assert host.run("id -g ottla") != production.run("id -g ottla")
@@ -423,6 +424,7 @@ def test_the_script_installs_upgrades_and_rolls_back(production):
     host.run(check)
     assert "no previous release" in host.attempt(rollback).stderr
     make_a_new_release(host, "99.0.0")
+    host.skip_compiling()
     process = host.show("ottla", "MainPID")
 
     host.run("chmod g-r /etc/ottla/privkey.pem")  # root could still read it
@@ -456,6 +458,7 @@ def test_the_script_installs_upgrades_and_rolls_back(production):
 def test_a_release_that_was_started_and_stopped_by_hand_is_the_way_back(production):
     host = production
     make_a_new_release(host, "99.1.0")
+    host.skip_compiling()
     host.run(f"cp {SETTINGS} /tmp/settings; echo node.id=2 >> {SETTINGS}")
     assert "did not start" in host.attempt("contrib/install").stderr
     host.run(f"systemctl stop ottla; systemctl reset-failed; cp /tmp/settings {SETTINGS}")
@@ -491,6 +494,7 @@ def test_a_failed_check_of_the_mail_server_leaves_no_port_open(tmp_path, with_pa
     _, service, _, _, alerts, _ = commands("production.md", "test_the_page_sets_up_a_secured_broker")
     with booted(tmp_path, with_packages) as host:
         trust_and_resolve_the_names(host)
+        host.skip_compiling()
         host.run(service)
         host.write(SETTINGS, "ottla.http.address=127.0.0.1:9080")
         assert "*:9090" in public_addresses(host)
