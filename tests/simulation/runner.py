@@ -2,6 +2,7 @@
 
 import argparse
 import gc
+import logging
 import os
 import random
 import sys
@@ -45,6 +46,7 @@ def check_seed(seed, options):
     """Return the failure or None, and the CPU seconds used."""
     started = time.process_time()
     ignore_dead_processes()
+    logging.lastResort = logging.NullHandler()  # the clients of dead processes also log when they are collected
     failure, digest = run_seed(seed, options)
     is_replayed = failure is None and seed % REPLAY_EVERY == 0 and not options.trace
     if is_replayed and (replay := run_seed(seed, options)) != (None, digest):
