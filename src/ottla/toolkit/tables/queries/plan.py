@@ -135,7 +135,8 @@ class Plan:
 
     def _read_meeting(self, values: Sequence[Node], *, is_list: bool) -> None:
         casts = list(filter(self.is_implicit_cast, values))
-        # A list with text has no mark. So it may be what the query orders, as in `list_max([price, '5'])`.
+        # A list that includes text loses its fields' marks, so the plan does not show what uses the list.
+        # If the query orders any text without a mark, that may be this list, as in `list_max([price, '5'])`.
         may_be_ordered = is_list and self._orders_computed_text
         if not may_be_ordered and any(_is_text(self._uncast(one)) for one in values):
             for cast in casts:  # beside text such as `'total'`, a field becomes text whatever its type
