@@ -352,6 +352,7 @@ class CrewMember(WorkerApplication):
             is_bad = isinstance(failed.error, BadRecord) or self._has_no_attempt_left(record)
             self.checked(require, is_bad and len(jobs) == 1, "good record is skipped", self, record)
             self.queue.dead_letters.add(letter_of(record))
+            self.queue.promise.set_aside.update(jobs)
             self._finish(jobs)
         return decision
 

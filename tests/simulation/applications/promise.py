@@ -27,6 +27,8 @@ class Promise:
     def __init__(self, stage, crew):
         self.succeeded = {}
         """For each job whose handler has returned, or that an `on_error` function has skipped, the worker."""
+        self.set_aside = set()
+        """The jobs that `DeadLetters` has stored as bad."""
         self._stage, self._crew = stage, crew
         self._stored = set()
         """The jobs whose provisional letters a worker has stored."""
@@ -91,8 +93,11 @@ class Promise:
         return replayed
 
     async def check_without_faults(self):
-        """Also check the receipts. Only a crash soon after a job has succeeded may leave its letter without one."""
-        for job in await self.check() & self.succeeded.keys():
+        """Also check the receipts. Only a crash soon after a job has succeeded may leave its letter without one.
+
+        A job that was stored as bad keeps its letter. If its worker could not accept it, another may still finish it.
+        """
+        for job in await self.check() & (self.succeeded.keys() - self.set_aside):
             last = self._crew.deliveries[job]
             is_repeat = last.worker is not self.succeeded[job] or job not in last.worker.succeeded_at
             has_crashed = not is_repeat and last.worker.ended_at <= last.worker.succeeded_at[job] + GAP_SECONDS
