@@ -511,6 +511,41 @@ async def test_on_error_may_retry_or_skip_a_record_whose_output_is_refused(scrip
     assert (seen, handler.started.count(1), await numbers()) == ([(1, 1), (1, 2), (1, 3)], 3, [0, 2])
 
 
+@pytest.mark.parametrize("is_batched", [False, True])
+@pytest.mark.parametrize("order", ["key", "partition"])
+@pytest.mark.parametrize(
+    ("errors", "expected"), [({}, [0, 1, 0, 2]), ({1: BadOrder()}, [0, 1, 0, 1, 2])], ids=["running", "retried"]
+)
+@staged
+async def test_the_retry_of_a_refused_output_has_its_lane_to_itself(script, order, is_batched, errors, expected):
+    """Record 1 has started by the time that the broker refuses the output of record 0."""
+
+    async def copy_batch(records):
+        return [await handler(record) for record in records]
+
+    def repair(failed):
+        handler.outputs.pop(failed.record.offset, None)
+        handler.errors.pop(failed.record.offset, None)
+        return Retry(500)
+
+    await fill(script, ["a"] * 3)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.create_topic("out", partitions=1, configs=STRICT)
+    handler = Copier({0: [NewRecord("out", b"no key")]}, errors=dict(errors), default=2)
+    given = Batched(copy_batch, max_records=1) if is_batched else handler
+    await transform(script, given, on_error=repair, concurrency=4, order=order)
+    assert (handler.most, handler.started, await numbers()) == (1, expected, [0, 1, 2])
+
+
+@staged
+async def test_other_keys_go_on_during_the_retry_of_a_refused_output(script):
+    await fill(script, ["a", "b", "b", "b"])
+    await script.fill("out", 0)
+    handler = Copier({0: [NewRecord("missing", b"0")]}, default=2)
+    await transform(script, handler, on_error=lambda _: handler.outputs.clear() or Retry(60_000), concurrency=4)
+    assert (handler.started, await numbers()) == ([0, 1, 2, 3, 0], [0, 1, 2, 3])
+
+
 @staged
 async def test_a_refused_output_that_is_not_bad_is_retried_slowly_and_ends_a_run_until_the_end(script):
     await prepare(script, 2, **STRICT)

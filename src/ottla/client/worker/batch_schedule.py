@@ -192,7 +192,7 @@ class BatchSchedule(Schedule):
         for job in jobs:
             is_partition_active = job.window.is_open and job.window.parked is None
             is_next_in_lane = not job.is_blocked or job in followers
-            if is_partition_active and is_next_in_lane:
+            if is_partition_active and is_next_in_lane and not self._waits_for_held_lane(job):
                 startable.append(job)
                 followers.add(job.next)
             else:

@@ -218,7 +218,9 @@ class JobWindow:
         self.parked: list[Job] | None = None
         """While the application has paused the partition, the records that would be ready."""
         self.deferred: list[Job] = []
-        """For `transform`, the records that may not start because uncommitted outputs fill the memory limit."""
+        """For `transform`, the records that wait for the memory of uncommitted outputs, or for a held lane."""
+        self.held_lane: object = None
+        """For `transform`, the lane of the first record, from the refusal of its output until its commit."""
 
 
 def describe(work: Work) -> str:

@@ -20,11 +20,17 @@ Each pending record is a `Job` in its partition's window, and is in one of these
 | Blocked | `job.is_blocked` | The record before it in its lane finishes, or takes it into a batch |
 | Ready | `_ready` | `take` starts it, or parks or defers it |
 | Parked | `window.parked` | The application resumes its partition, which makes it ready |
-| Deferred | `window.deferred` | A transaction frees the memory of outputs, which makes it ready |
+| Deferred | `window.deferred` | A transaction frees memory or a held lane, which makes it ready |
 | Running | `running` | `end` finishes it, or leaves it delayed. The parts of a split batch become due |
 | Delayed | A timer of `Attempts` | `retry` makes it due |
 | Due | `_retries` | `take` starts it again |
 | Finished | `job.is_finished` | The ledger removes it from its window |
+
+## A finished record that runs again
+
+In `transform`, the broker can refuse the output of a finished record, whose lane has gone on meanwhile. The record then
+runs again, but must not run beside another one of its lane. So it *holds* the lane: it is deferred until the lane's
+running records have ended, and the lane's other records are deferred until it is committed.
 
 ## Giving a partition up
 
@@ -213,16 +219,26 @@ class Schedule:
         return not has_new_work or not self._retry_had_last_turn
 
     def _set_aside(self, job: Job) -> bool:
-        """Park a record if its partition is paused, or defer it if memory is full. Return whether it must wait."""
+        """Park a record if its partition is paused, or defer it. Return whether it must wait."""
         window = job.window
         if window.parked is not None:
             window.parked.append(job)
             return True
         ledger = self.ledger
-        if ledger.output_size >= ledger.max_bytes and ledger.must_defer(job):  # the first test only saves a call
+        lacks_memory = ledger.output_size >= ledger.max_bytes and ledger.must_defer(job)  # the first test saves a call
+        if lacks_memory or (window.held_lane is not None and self._waits_for_held_lane(job)):
             window.deferred.append(job)
             return True
         return False
+
+    def _waits_for_held_lane(self, job: Job) -> bool:
+        """Return whether a record's lane is held by another record, or whether it holds a lane that is still busy."""
+        window, lane = job.window, job.window.held_lane
+        if lane is None:
+            return False
+        if job is window.jobs[0]:
+            return any(one.window is window and one.lane == lane for one in self.running)
+        return job.lane == lane
 
     def _end_job(self, job: Job, is_finished: bool) -> None:
         """End one running job: unblock the next record of its lane, tell the ledger, and notify who waits for it."""
@@ -240,6 +256,8 @@ class Schedule:
                     heappush(self._ready, (follower.number, follower))
             elif job.lane is not None:
                 del window.lanes[job.lane]
+        if window.held_lane is not None and job.lane == window.held_lane:
+            self._ready_deferred(window)  # the record that holds the lane has waited for this one
 
         if is_finished and not window.is_abandoned:
             must_notify = self.ledger.finish(job)
@@ -285,9 +303,13 @@ class Schedule:
         """
         with self._lock:
             self.ledger.remove_first(window, count)
-            while window.deferred:
-                job = window.deferred.pop()
-                heappush(self._ready, (job.number, job))
+            window.held_lane = None
+            self._ready_deferred(window)
+
+    def _ready_deferred(self, window: JobWindow) -> None:
+        while window.deferred:
+            job = window.deferred.pop()
+            heappush(self._ready, (job.number, job))
 
     # ---- giving partitions up
 
