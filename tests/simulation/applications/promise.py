@@ -95,9 +95,11 @@ class Promise:
     async def check_without_faults(self):
         """Also check the receipts. Only a crash soon after a job has succeeded may leave its letter without one.
 
-        A job that was stored as bad keeps its letter. If its worker could not accept it, another may still finish it.
+        A worker may store a job as bad and then fail to accept it. If the next worker finishes that job, it writes no
+        receipt, unless this was the last delivery.
         """
-        for job in await self.check() & (self.succeeded.keys() - self.set_aside):
+        without_receipt = self.set_aside - self._stored
+        for job in await self.check() & (self.succeeded.keys() - without_receipt):
             last = self._crew.deliveries[job]
             is_repeat = last.worker is not self.succeeded[job] or job not in last.worker.succeeded_at
             has_crashed = not is_repeat and last.worker.ended_at <= last.worker.succeeded_at[job] + GAP_SECONDS
