@@ -511,6 +511,14 @@ async def test_on_error_may_retry_or_skip_a_record_whose_output_is_refused(scrip
     assert (seen, handler.started.count(1), await numbers()) == ([(1, 1), (1, 2), (1, 3)], 3, [0, 2])
 
 
+async def refusing_the_first(script, keys, **options):
+    """Return a handler for records with these keys. The broker refuses its output for the first."""
+    await fill(script, keys)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.create_topic("out", partitions=1, configs=STRICT)
+    return Copier({0: [NewRecord("out", b"no key")]}, **options)
+
+
 @pytest.mark.parametrize("is_batched", [False, True])
 @pytest.mark.parametrize("order", ["key", "partition"])
 @pytest.mark.parametrize(
@@ -528,20 +536,23 @@ async def test_the_retry_of_a_refused_output_has_its_lane_to_itself(script, orde
         handler.errors.pop(failed.record.offset, None)
         return Retry(500)
 
-    await fill(script, ["a"] * 3)
-    async with Admin(PLAIN_ADDRESS) as admin:
-        await admin.create_topic("out", partitions=1, configs=STRICT)
-    handler = Copier({0: [NewRecord("out", b"no key")]}, errors=dict(errors), default=2)
+    handler = await refusing_the_first(script, ["a"] * 3, errors=dict(errors), default=2)
     given = Batched(copy_batch, max_records=1) if is_batched else handler
     await transform(script, given, on_error=repair, concurrency=4, order=order)
     assert (handler.most, handler.started, await numbers()) == (1, expected, [0, 1, 2])
 
 
 @staged
+async def test_a_refusal_is_raised_although_the_next_record_of_its_key_hangs(script):
+    handler = await refusing_the_first(script, ["a", "a"], seconds={1: FOREVER})
+    with pytest.raises(InvalidRecord):
+        await asyncio.wait_for(transform(script, handler, concurrency=4, drain_timeout_ms=0), 120)
+    assert handler.cancelled == [1]
+
+
+@staged
 async def test_other_keys_go_on_during_the_retry_of_a_refused_output(script):
-    await fill(script, ["a", "b", "b", "b"])
-    await script.fill("out", 0)
-    handler = Copier({0: [NewRecord("missing", b"0")]}, default=2)
+    handler = await refusing_the_first(script, ["a", "b", "b", "b"], default=2)
     await transform(script, handler, on_error=lambda _: handler.outputs.clear() or Retry(60_000), concurrency=4)
     assert (handler.started, await numbers()) == ([0, 1, 2, 3, 0], [0, 1, 2, 3])
 

@@ -12,8 +12,8 @@ the next (`Batch.rest`), which joins `_retries` only when the part before it has
 
 Things change while a batch waits, so it is checked again when its turn comes. For example, records 1 and 2 have the
 same key, and a split puts them in different parts. Record 1 fails again and waits for a retry. If the second part ran
-as it is, record 2 would overtake record 1. So a waiting batch gives up its records that are blocked, paused or revoked.
-The blocked and paused records join new batches later.
+as it is, record 2 would overtake record 1. So a waiting batch gives up its records that are blocked, paused, revoked or
+in a reserved lane. All but the revoked ones join new batches later.
 """
 
 from collections.abc import Callable
@@ -192,7 +192,7 @@ class BatchSchedule(Schedule):
         for job in jobs:
             is_partition_active = job.window.is_open and job.window.parked is None
             is_next_in_lane = not job.is_blocked or job in followers
-            if is_partition_active and is_next_in_lane and not self._waits_for_held_lane(job):
+            if is_partition_active and is_next_in_lane and not self._waits_for_reserved_lane(job):
                 startable.append(job)
                 followers.add(job.next)
             else:

@@ -92,7 +92,10 @@ class Job:
         """The raw record. It is a plain tuple until `record` is used, because thousands may be pending."""
         self.intake = intake
         self.lane = lane
-        """Records with equal lanes run in order. This is the key, True for a whole partition, or None for no order."""
+        """Records with equal lanes run in order. This is the key, True for a whole partition, or None for no order.
+
+        It is also None once the record has reserved its lane (`JobWindow.reserved_lane`).
+        """
         self.next: Job | None = None
         """The following record of the lane."""
         self.is_blocked = False
@@ -218,8 +221,8 @@ class JobWindow:
         self.parked: list[Job] | None = None
         """While the application has paused the partition, the records that would be ready."""
         self.deferred: list[Job] = []
-        """For `transform`, the records that wait for the memory of uncommitted outputs, or for a held lane."""
-        self.held_lane: object = None
+        """For `transform`, the records that wait for the memory of uncommitted outputs, or for a reserved lane."""
+        self.reserved_lane: object = None
         """For `transform`, the lane of the first record, from the refusal of its output until its commit."""
 
 

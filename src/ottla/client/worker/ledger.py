@@ -322,8 +322,8 @@ class TransactionLedger(Ledger):
             job.outputs = ()
             job.output_size = 0
             job.log_letter = None
-            if job.lane is not None:  # its lane has gone on without it, so it cannot take its place there again
-                job.window.held_lane, job.lane = job.lane, None
+            if job.lane is not None:  # its lane has gone on without it, so it reserves the lane instead
+                job.window.reserved_lane, job.lane = job.lane, None
             job.is_finished = False
             job.window.unfinished += 1
             self.unfinished += 1

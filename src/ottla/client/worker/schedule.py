@@ -20,7 +20,7 @@ Each pending record is a `Job` in its partition's window, and is in one of these
 | Blocked | `job.is_blocked` | The record before it in its lane finishes, or takes it into a batch |
 | Ready | `_ready` | `take` starts it, or parks or defers it |
 | Parked | `window.parked` | The application resumes its partition, which makes it ready |
-| Deferred | `window.deferred` | A transaction frees memory or a held lane, which makes it ready |
+| Deferred | `window.deferred` | Memory or a reserved lane becomes free, which makes it ready |
 | Running | `running` | `end` finishes it, or leaves it delayed. The parts of a split batch become due |
 | Delayed | A timer of `Attempts` | `retry` makes it due |
 | Due | `_retries` | `take` starts it again |
@@ -29,7 +29,7 @@ Each pending record is a `Job` in its partition's window, and is in one of these
 ## A finished record that runs again
 
 In `transform`, the broker can refuse the output of a finished record, whose lane has gone on meanwhile. The record then
-runs again, but must not run beside another one of its lane. So it *holds* the lane: it is deferred until the lane's
+runs again, but must not run beside another one of its lane. So it *reserves* the lane: it is deferred until the lane's
 running records have ended, and the lane's other records are deferred until it is committed.
 
 ## Giving a partition up
@@ -226,15 +226,15 @@ class Schedule:
             return True
         ledger = self.ledger
         lacks_memory = ledger.output_size >= ledger.max_bytes and ledger.must_defer(job)  # the first test saves a call
-        if lacks_memory or (window.held_lane is not None and self._waits_for_held_lane(job)):
+        if lacks_memory or (window.reserved_lane is not None and self._waits_for_reserved_lane(job)):
             window.deferred.append(job)
             return True
         return False
 
-    def _waits_for_held_lane(self, job: Job) -> bool:
-        """Return whether a record's lane is held by another record, or whether it holds a lane that is still busy."""
-        window, lane = job.window, job.window.held_lane
-        if lane is None:
+    def _waits_for_reserved_lane(self, job: Job) -> bool:
+        """Return whether another record has reserved this one's lane, or this one has reserved a lane that is busy."""
+        window, lane = job.window, job.window.reserved_lane
+        if lane is None or job.refusal is not None:  # a refusal goes to `on_error` without a call of the handler
             return False
         if job is window.jobs[0]:
             return any(one.window is window and one.lane == lane for one in self.running)
@@ -256,8 +256,8 @@ class Schedule:
                     heappush(self._ready, (follower.number, follower))
             elif job.lane is not None:
                 del window.lanes[job.lane]
-        if window.held_lane is not None and job.lane == window.held_lane:
-            self._ready_deferred(window)  # the record that holds the lane has waited for this one
+        if window.reserved_lane is not None and job.lane == window.reserved_lane:
+            self._ready_deferred(window)  # the record that has reserved the lane may have waited for this one
 
         if is_finished and not window.is_abandoned:
             must_notify = self.ledger.finish(job)
@@ -297,13 +297,13 @@ class Schedule:
             window.parked = None
 
     def release(self, window: JobWindow, count: int) -> None:
-        """Remove the first records of a window, which a transaction has committed, and make the deferred ones ready.
+        """Remove a window's first records, which are committed, free its reserved lane, and make deferred ones ready.
 
-        Both happen under one lock. Otherwise a thread could see the free memory, and start a later record first.
+        All happens under one lock. Otherwise a thread could see the free memory, and start a later record first.
         """
         with self._lock:
             self.ledger.remove_first(window, count)
-            window.held_lane = None
+            window.reserved_lane = None
             self._ready_deferred(window)
 
     def _ready_deferred(self, window: JobWindow) -> None:

@@ -118,7 +118,7 @@ class TransactionCommits(Completion):
     # ---- called by the transactions
 
     def on_committed(self, jobs: Sequence[Job]) -> None:
-        """Count the committed letters and receipts, and start the records that were waiting for memory."""
+        """Count the committed letters and receipts, and start the records that were deferred."""
         if (dead_letters := self._worker.dead_letters) is not None:
             dead_letters.note_committed(jobs)
         if (receipts := self._keeper.receipts) is not None:
